@@ -69,6 +69,13 @@ pub fn run() -> ExitCode {
             let is_good = persistence::check_rdb::check_rdb(&file, observe::clock::wall_ms(), &mut out).unwrap_or(false);
             ExitCode::from(u8::from(!is_good))
         }
+        Ok(Invocation::MergeAof(manifest)) => match persistence::merge_aof::run(&manifest) {
+            Ok(told) => output::print(&told, 0),
+            Err(reason) => {
+                output::print_error(&reason);
+                ExitCode::FAILURE
+            }
+        },
         Ok(Invocation::Compare(options)) => {
             let (has_name, canonical) = (kvshard::types::is_extension, kvshard::family::generic::canonical_payload);
             kvops::compare::run(&options, kvops::compare::Extensions { has_name, canonical }, kvconfig::plain_value, |files| {

@@ -47,6 +47,14 @@ pub struct Hidden {
     pub from_replicas: bool,
 }
 
+impl std::ops::BitOr for Hidden {
+    type Output = Hidden;
+
+    fn bitor(self, other: Hidden) -> Hidden {
+        Hidden { from_files: self.from_files || other.from_files, from_replicas: self.from_replicas || other.from_replicas }
+    }
+}
+
 /// The number of effects, and of their bytes, before a group.
 #[derive(Clone, Copy, Default)]
 struct Beginning {
@@ -299,26 +307,16 @@ impl Effects {
         Some(rest)
     }
 
-    /// Removes the effects that are not for the append-only file.
-    pub fn keep_for_files(&mut self) {
-        if let Some(rest) = self.without(|hidden| hidden.from_files) {
-            *self = rest;
-        }
+    /// A copy in the caller's account. All its effects are withheld from the destinations of `hidden` too.
+    pub fn copy(&self, hidden: Hidden) -> Effects {
+        let hide = |mark: &Mark| Mark { hidden: mark.hidden | hidden, ..*mark };
+        let index = self.index.iter().map(hide).collect();
+        Effects { bytes: self.bytes.clone(), index, shared: self.shared.clone(), ..Effects::default() }
     }
 
-    /// A copy for the replication stream, in the caller's account.
-    pub fn for_replicas(&self) -> Effects {
-        self.without(|hidden| hidden.from_replicas).unwrap_or_else(|| Effects {
-            bytes: self.bytes.clone(),
-            index: self.index.clone(),
-            shared: self.shared.clone(),
-            ..Effects::default()
-        })
-    }
-
-    /// How many of the first `len` effects are for replicas.
-    pub fn count_for_replicas(&self, len: usize) -> usize {
-        self.index[..len].iter().filter(|mark| !mark.hidden.from_replicas).count()
+    /// From which destinations each effect is withheld.
+    pub fn hidden(&self) -> impl Iterator<Item = Hidden> {
+        self.index.iter().map(|mark| mark.hidden)
     }
 
     /// Bytes of all effects as RESP.

@@ -34,7 +34,6 @@ pub mod series_settings;
 pub mod serve;
 pub mod settings;
 pub mod shard;
-pub mod split;
 pub mod table;
 pub mod tier;
 pub mod types;

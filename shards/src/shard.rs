@@ -50,10 +50,6 @@ pub struct Shard {
     events: Vec<Event>,
     /// Keys changed since [`Shard::begin_recording`], with their databases. `None` while the shard does not record.
     pub(crate) recorded: Option<Vec<Change>>,
-    /// How many elements of `recorded` belong to effects that [`Shard::split_effects`] has divided already.
-    pub(crate) split_until: usize,
-    /// What the segments of the log get instead of the last command's own effects, if that has used linked keys of several shards.
-    pub effects_by_key: Option<Box<Effects>>,
     pub(crate) cutting: Option<Cutting>,
     /// Set while slots of this shard are being copied to another node.
     pub export: Option<Box<SlotExport>>,
@@ -198,8 +194,6 @@ impl Shard {
             expire_db: 0,
             events: Vec::new(),
             recorded: None,
-            split_until: 0,
-            effects_by_key: None,
             cutting: None,
             export: None,
             journals: Journals::default(),
@@ -343,7 +337,7 @@ impl Shard {
         // A second removal is kept, because WATCH may ignore the first.
         let is_repeated = |last: &Change| (last.db, &*last.key, last.kind) == (db, key, kind) && kind != ChangeKind::Removed;
         if let Some(recorded) = &mut self.recorded
-            && !recorded[self.split_until..].last().is_some_and(is_repeated)
+            && !recorded.last().is_some_and(is_repeated)
         {
             recorded.push(Change { db, key: KeyName::from(key), kind });
         }
@@ -354,7 +348,6 @@ impl Shard {
     /// Starts to record which keys are changed.
     pub fn begin_recording(&mut self) {
         self.recorded = Some(Vec::new());
-        self.split_until = 0;
     }
 
     /// The number of changes recorded so far.
@@ -365,7 +358,6 @@ impl Shard {
     /// Forgets all but the first `len` recorded changes, after the others were rolled back.
     pub fn truncate_recording(&mut self, len: usize) {
         self.recorded.iter_mut().for_each(|recorded| recorded.truncate(len));
-        self.split_until = self.split_until.min(len);
     }
 
     /// Stops recording. Returns the keys changed since [`Shard::begin_recording`], with their databases, in the order of the

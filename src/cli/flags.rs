@@ -12,7 +12,8 @@ use kvconfig::{Config, DIRECTIVES, Directive};
 use std::ffi::OsString;
 
 /// The flags that make the program do something other than serve. At most one of them may be given.
-pub(crate) const TOOLS: [&str; 7] = ["check-system", "check-rdb", "check-aof", "compare", "archive", "restore", "generate"];
+pub(crate) const TOOLS: [&str; 8] =
+    ["check-system", "check-rdb", "check-aof", "merge-aof", "compare", "archive", "restore", "generate"];
 
 const DESCRIPTION: &str = "\
 A Redis-compatible, thread-per-core in-memory server on io_uring.
@@ -89,6 +90,7 @@ pub(crate) fn command() -> Command {
             flag("truncate-to-timestamp", "Between --check-aof and FILE: cut off what was written after this time")
                 .value_name("SECONDS")
                 .requires("check-aof"),
+            file("merge-aof", "Merge the segments that a stopped node's manifest lists, so that redis-server loads them"),
         ]);
     kvarchive::Options::augment_args(kvops::compare::Options::augment_args(command))
         .next_help_heading("About the program")

@@ -60,6 +60,8 @@ pub(crate) enum Invocation {
     },
     /// The RDB file to check.
     CheckRdb(OsString),
+    /// The manifest whose segments are to be merged.
+    MergeAof(PathBuf),
     Compare(Box<compare::Options>),
     /// `--archive` or `--restore`.
     Archive(Box<kvarchive::Options>),
@@ -243,6 +245,9 @@ fn switches(program: &str, arguments: &[OsString]) -> Result<Invocation, Exit> {
     }
     if let Some(file) = matches.get_one::<OsString>("check-rdb") {
         return Ok(Invocation::CheckRdb(file.clone()));
+    }
+    if let Some(manifest) = matches.get_one::<OsString>("merge-aof") {
+        return Ok(Invocation::MergeAof(manifest.into()));
     }
     if matches.contains_id("compare") {
         return Ok(Invocation::Compare(Box::new(compare::Options::from_arg_matches(&matches).map_err(refused)?)));

@@ -6,6 +6,7 @@ use super::help::{container, write_help};
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::exchange::Asker;
 use crate::exchange::backup::BackupOrder;
+use crate::exchange::commit::Notice;
 use crate::exchange::coordinator::Order;
 use kvshard::command::Command;
 use kvshard::{Error, Flags, Group, Reply, Route, Spec};
@@ -44,7 +45,7 @@ static SEAL: NodeCommand = Command {
     },
     run: |c, _| {
         let asker = c.asker();
-        c.core.journal.seal_backup(asker);
+        c.core.journal.add_notice(Notice::SealBackup(asker));
         Ok(Action::Await)
     },
 };

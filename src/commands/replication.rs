@@ -366,10 +366,7 @@ fn waitaof(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// WAITAOF in a transaction, which cannot wait: the reply says which disks are up to date now.
 fn how_far_on_disk() -> Gather {
-    let job = |core: &mut Core| {
-        core.seal();
-        core.journal.log.is_synced()
-    };
+    let job = |core: &mut Core| core.journal.are_changes_appended(&core.view, &mut core.store) && core.journal.log.is_synced();
     Gather::all(job, |core, _, synced, reply| {
         let is_own = core.view.config().appendonly && core.view.node().persistence.is_appended() && !synced.contains(&false);
         reply.array(2);

@@ -18,7 +18,7 @@ use crate::persistence::digests::BaseDigest;
 use crate::persistence::disk::{FileLayer, create_directory, is_full, owner_writes};
 use crate::persistence::manifest::{BaseFormat, Entry, Manifest, StoreError, store};
 use crate::persistence::segment::Line;
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use kvconfig::Config;
 use kvconfig::structures::os_reason;
 use std::fs::{self, File, OpenOptions};
@@ -199,14 +199,14 @@ impl Aof {
     }
 
     /// Reopens the previous run's segments, if that run had the same number of cores, and each segment with commands
-    /// [`may_go_on`](super::loading::continuation). That is asked with the core and the path.
-    pub(crate) fn reopen_segments(&self, cores: usize, may_go_on: impl Fn(usize, &Path) -> bool) -> Option<Vec<Segment>> {
+    /// `may_go_on`.
+    pub(crate) fn reopen_segments(&self, cores: usize, may_go_on: impl Fn(SegmentSeq) -> bool) -> Option<Vec<Segment>> {
         let entries = self.manifest.incremental();
         let last = entries.get(entries.len().checked_sub(cores)?..)?;
         let reopened = last.iter().enumerate().map(|(core, entry)| {
             let head = Line { core, cores }.head();
             let path = self.path(entry);
-            reopen(&path, entry.seq, &head).filter(|segment| segment.len() == head.len() as u64 || may_go_on(core, &path))
+            reopen(&path, entry.seq, &head).filter(|segment| segment.len() == head.len() as u64 || may_go_on(segment.seq))
         });
         reopened.collect()
     }

@@ -2,7 +2,7 @@
 
 use super::Coordinator;
 use super::aof::{Aof, temporary_base};
-use super::loading::{LoadError, continuation};
+use super::loading::LoadError;
 use super::snapshot::{Form, SaveError, Target};
 use crate::exchange::backup::BackupState;
 use crate::exchange::coordinator::{Snapshot, ToCore};
@@ -11,7 +11,8 @@ use crate::observe::log;
 use crate::persistence::digests::DigestSum;
 use crate::persistence::disk::FileLayer;
 use crate::persistence::manifest::{BaseFormat, Manifest};
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::recovery::Contents;
+use crate::persistence::windows;
 use crate::wait;
 use kvconfig::Config;
 use kvshard::ShardId;
@@ -23,23 +24,26 @@ use std::time::Duration;
 
 impl Coordinator {
     /// Makes every core append to its segment, before the first client is served. `manifest` is the loaded manifest, and
-    /// `digests` are those of its segments.
+    /// `loaded` are its segments.
     pub(super) fn begin_appending(
         &mut self,
         disk: &mut impl FileLayer,
         manifest: Manifest,
-        digests: &[(SegmentSeq, u64)],
+        loaded: &[Contents],
     ) -> Result<(), LoadError> {
         let config = self.node.current_config();
         let cores = self.to_cores.cores();
         let mut aof = Aof::new(&config, manifest);
-        let segments = self.first_segments(disk, &mut aof, &config).map_err(|error| LoadError::Fatal(error.to_string()))?;
+        let segments =
+            self.first_segments(disk, &mut aof, &config, loaded).map_err(|error| LoadError::Fatal(error.to_string()))?;
         let persistence = &self.node.persistence;
         persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
         let appended: u64 = segments.iter().map(|segment| segment.len()).sum();
         let settled = aof.settled(cores);
         let base = aof.base_digest();
-        let earlier = DigestSum::of(digests.iter().copied().filter(|(seq, _)| *seq < segments[0].seq));
+        let digests = loaded.iter().map(|own| (own.segment, own.trail.digest()));
+        let last_number = windows::last_number(loaded);
+        let earlier = DigestSum::of(digests.clone().filter(|(seq, _)| *seq < segments[0].seq));
         {
             let mut status = persistence.aof();
             status.base = base;
@@ -49,8 +53,9 @@ impl Coordinator {
         persistence.logging.store(true, Ordering::Release);
         let (done, all) = crossbeam_channel::bounded(cores);
         for (core, segment) in ShardId::all(cores).zip(segments) {
-            let digest = digests.iter().find(|(seq, _)| *seq == segment.seq).map_or(0, |(_, digest)| *digest);
-            self.to_cores.tell(core, ToCore::Append { segment: Box::new(segment), digest, earlier, done: done.clone() });
+            let digest = digests.clone().find(|(seq, _)| *seq == segment.seq).map_or(0, |(_, digest)| digest);
+            self.to_cores
+                .tell(core, ToCore::Append { segment: Box::new(segment), digest, earlier, last_number, done: done.clone() });
         }
         drop(done);
         // A core that has exited drops its sender.
@@ -60,7 +65,13 @@ impl Coordinator {
     }
 
     /// Reopens the previous run's segments, or creates new ones. If there are no files at all, first writes an empty base.
-    fn first_segments(&self, disk: &mut impl FileLayer, aof: &mut Aof, config: &Config) -> Result<Vec<Segment>, SaveError> {
+    fn first_segments(
+        &self,
+        disk: &mut impl FileLayer,
+        aof: &mut Aof,
+        config: &Config,
+        loaded: &[Contents],
+    ) -> Result<Vec<Segment>, SaveError> {
         aof.make_directory(disk).map_err(SaveError::Aof)?;
         if aof.is_empty() {
             let format = base_format(config);
@@ -70,20 +81,19 @@ impl Coordinator {
             aof.replace_base(disk, format, i64::MAX).map_err(SaveError::Aof)?;
         }
         let cores = self.to_cores.cores();
-        if let Some(segments) = aof.reopen_segments(cores, |_, _| cores == 1) {
+        if let Some(segments) = aof.reopen_segments(cores, |_| cores == 1) {
             return Ok(segments);
         }
         match aof.open_segments(disk, cores, "server start") {
             Err(error) if error.is_disk_full() => {
                 log::warning(&format!("{error}. Trying to go on in the last AOF incr files."));
-                // The first segment is loaded before all others, so it may have any keys. With merged shards it has.
-                let may_go_on = |core: usize, path: &Path| {
-                    core == 0
-                        || continuation::is_only_of(ShardId::at(core), path, self.node.partition, &self.node.registry)
-                            == Some(true)
-                };
-                let segments = aof.reopen_segments(cores, may_go_on).ok_or(SaveError::Aof(error))?;
-                Ok(segments.into_iter().map(|segment| Segment { continues_set: true, ..segment }).collect())
+                let windows_of = |seq| loaded.iter().find(|own| own.segment == seq).map(|own| &own.windows);
+                let may_go_on = |seq| windows_of(seq).is_some_and(|windows| !windows.has_tail());
+                let mut segments = aof.reopen_segments(cores, may_go_on).ok_or(SaveError::Aof(error))?;
+                for segment in &mut segments {
+                    segment.is_guarded = windows_of(segment.seq).is_some_and(|windows| windows.is_guarded());
+                }
+                Ok(segments)
             }
             opened => opened.map_err(SaveError::Aof),
         }
@@ -110,7 +120,7 @@ impl Coordinator {
             Ok(_) => self.node.persistence.aof().settled = settled,
             Err(error) => log::warning(&error.to_string()),
         }
-        self.to_cores.tell(core, ToCore::Segments(opened.map_err(|error| error.to_string())));
+        self.to_cores.tell(core, ToCore::Segments(opened.ok()));
     }
 
     /// Writes the base of a rewrite, and puts it in place.

@@ -1,6 +1,6 @@
-//! The files of a backup: the base of a rewrite, copies of the segments behind it, and a manifest.
+//! The files of a backup: the base of a rewrite, one file with the windows behind it, and a manifest.
 //!
-//! The seal is the length of each core's segment at one place of the order. The segments are copied up to these lengths, so the cores go on
+//! The seal is the length of each core's segment at one place of the order. The segments are merged up to these lengths, so the cores go on
 //! appending, and no later repair or reuse of the node's files can change a backup. Until then rewrites keep their history.
 //!
 //! The manifest is written last: a directory that has one is a complete backup.
@@ -11,20 +11,20 @@ use crate::exchange::coordinator::ToCore;
 use crate::observe::clock::{self, Moment, SteadyMs};
 use crate::observe::log;
 use crate::persistence::disk::{FileLayer, create_directory, owner_writes};
+use crate::persistence::interleave::{Span, merge};
 use crate::persistence::manifest::{BaseFormat, Manifest, store};
-use crate::persistence::segment::Line;
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use crate::wait;
 use kvconfig::structures::os_reason;
 use kvshard::Reply;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Bytes that are copied and synced at once.
-const COPY_BYTES: u64 = 4 << 20;
+const COPY_BYTES: usize = 4 << 20;
 /// How often, and how long, a seal looks whether the cores have written their logs.
 const LOOK: Duration = Duration::from_millis(2);
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -122,7 +122,7 @@ impl Coordinator {
         let Some(mut backup) = self.backup.take_if(|_| is_wanted) else { return };
         let path = backup.add_base(format, first_segment);
         // The directories may be on different file systems.
-        let pinned = fs::hard_link(base, &path).or_else(|_| self.copy(disk, base, &path, None));
+        let pinned = fs::hard_link(base, &path).or_else(|_| self.create_file(disk, &path, |write| copy(base, write)));
         let mut status = self.node.persistence.backup();
         match pinned {
             Ok(()) if status.state == BackupState::Snapshotting => {
@@ -162,24 +162,26 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Copies the segments up to `ends`, and writes the manifest.
+    /// Merges the segments up to `ends`, and writes the manifest.
     fn complete(&mut self, disk: &mut impl FileLayer, backup: &mut Backup, ends: &[(SegmentSeq, u64)]) -> io::Result<()> {
         let lacks_log = || io::Error::other("the log is off");
         let first = backup.first_segment.ok_or_else(lacks_log)?;
         let last = ends.iter().map(|(segment, _)| segment.0).max().and_then(|last| usize::try_from(last - first).ok());
-        let count = (last.ok_or_else(lacks_log)? + 1).next_multiple_of(ends.len());
-        let entries = backup.manifest.open_segments(&backup.stem, first, count).ok_or_else(lacks_log)?.to_vec();
+        let mut logged = Manifest::default();
+        let entries = logged.open_segments(&backup.stem, first, last.ok_or_else(lacks_log)? + 1).ok_or_else(lacks_log)?;
         let source = self.node.current_config().appenddirname.path().to_owned();
-        let end_of = |seq| ends.iter().find(|(segment, _)| segment.0 == seq).map(|(_, bytes)| *bytes);
-        // A core writes its segments in order, so its earlier ones are then complete too.
-        for (entry, bytes) in entries.iter().filter_map(|entry| Some((entry, end_of(entry.seq)?))) {
-            self.await_length(disk, &entry.path(&source), bytes)?;
+        let mut spans = Vec::new();
+        // A core writes its segments in order, so its earlier ones are complete once its last one is.
+        for entry in entries.iter().rev() {
+            let path = entry.path(&source);
+            let bytes = match ends.iter().find(|(segment, _)| segment.0 == entry.seq) {
+                Some(&(_, bytes)) => self.await_length(disk, &path, bytes).map(|()| bytes)?,
+                None => fs::metadata(&path)?.len(),
+            };
+            spans.insert(0, Span::of(&path, bytes));
         }
-        for (entry, core) in entries.iter().zip((0..ends.len()).cycle()) {
-            // A core that has had no part since the shards were merged or split ends in an earlier set.
-            let head = (entry.seq > ends[core].0.0).then(|| Line { core, cores: ends.len() }.head().len() as u64);
-            self.copy(disk, &entry.path(&source), &entry.path(&backup.directory), end_of(entry.seq).or(head))?;
-        }
+        let merged = backup.manifest.open_segments(&backup.stem, first, 1).ok_or_else(lacks_log)?[0].path(&backup.directory);
+        self.create_file(disk, &merged, |write| merge(&spans, write))?;
         let persistence = &self.node.persistence;
         if persistence.aof_error().is_some() || persistence.doubtful_segment.load(Ordering::Acquire) >= first {
             return Err(io::Error::other("a write or a sync of the log has failed"));
@@ -201,30 +203,53 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Copies a file, or its first `bytes`, and syncs the copy.
-    fn copy(&mut self, disk: &mut impl FileLayer, from: &Path, to: &Path, bytes: Option<u64>) -> io::Result<()> {
-        let mut source = File::open(from)?;
-        let bytes = bytes.unwrap_or(source.metadata()?.len());
+    /// Creates a file with the bytes that `fill` passes on, and syncs it.
+    fn create_file(
+        &mut self,
+        disk: &mut impl FileLayer,
+        to: &Path,
+        fill: impl FnOnce(&mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let copy = disk.create(to)?;
         owner_writes(&copy)?;
-        let mut buffer = Vec::new();
-        for offset in (0..bytes).step_by(COPY_BYTES as usize) {
-            buffer.resize((bytes - offset).min(COPY_BYTES) as usize, 0);
-            source.read_exact(&mut buffer)?;
-            let (returned, written) = disk.write(&copy, buffer, offset);
-            buffer = returned;
+        let mut offset = 0;
+        let mut flush = |buffer: &mut Vec<u8>| {
+            let (returned, written) = disk.write(&copy, std::mem::take(buffer), offset);
+            *buffer = returned;
+            offset += buffer.len() as u64;
+            buffer.clear();
             written.and_then(|()| disk.sync(&copy))?;
-            self.between_steps(disk)?;
-        }
-        Ok(())
+            self.between_steps(disk)
+        };
+        let mut buffer = Vec::new();
+        fill(&mut |bytes| {
+            for piece in bytes.chunks(COPY_BYTES) {
+                if buffer.len() + piece.len() > COPY_BYTES {
+                    flush(&mut buffer)?;
+                }
+                buffer.extend_from_slice(piece);
+            }
+            Ok(())
+        })?;
+        flush(&mut buffer)
     }
 
-    /// Creates the segments that clients wait for. Fails if the backup or the node has ended.
+    /// Creates the segments that a rewrite waits for. Fails if the backup or the node has ended.
     fn between_steps(&mut self, disk: &mut impl FileLayer) -> io::Result<()> {
         self.serve_log(disk);
         let goes_on = self.node.persistence.backup().state.needs_log() && !self.node.shutdown.is_requested();
         if goes_on { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
     }
+}
+
+fn copy(from: &Path, write: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    let mut source = BufReader::with_capacity(COPY_BYTES / 16, File::open(from)?);
+    while let bytes @ [_, ..] = source.fill_buf()? {
+        let count = bytes.len();
+        write(bytes)?;
+        source.consume(count);
+    }
+    Ok(())
 }
 
 fn abort(status: &mut BackupStatus) -> Result<(), String> {

@@ -124,7 +124,7 @@ impl Coordinator {
         if self.node.persistence.give_up.load(Ordering::Relaxed) { Err(SaveError::GivenUp) } else { Ok(()) }
     }
 
-    /// Creates the segments that clients and the primary's stream wait for, and puts off the orders that do not concern the log.
+    /// Creates the segments that a rewrite waits for, and puts off the orders that do not concern the log.
     fn serve_log(&mut self, disk: &mut impl FileLayer) {
         while let Ok(order) = self.orders.try_recv() {
             match order {
@@ -152,15 +152,14 @@ impl Coordinator {
         if config.commits_by_majority() {
             self.node.replication.set_service(Service::Waiting, None);
         }
-        let Loaded { manifest, last_trailer, digests, found, may_be_edited, member } = self.load(disk, config, loads)?;
-        self.node.order.continue_trailers(last_trailer);
+        let Loaded { manifest, segments, found, may_be_edited, member } = self.load(disk, config, loads)?;
         let progress = &self.node.persistence.load;
         let is_empty = [&progress.keys_loaded, &progress.applied_bytes].iter().all(|figure| figure.load(Ordering::Relaxed) == 0);
         self.node.replication.started_empty.store(is_empty, Ordering::Release);
         self.log_may_be_edited = may_be_edited && !is_empty;
         let appends = self.node.current_config().appendonly;
         if appends && config.preload_file.is_empty() {
-            self.begin_appending(disk, manifest, &digests)?;
+            self.begin_appending(disk, manifest, &segments)?;
         } else if appends {
             // The directory holds another data set. The first core begins the log with a rewrite.
             self.node.persistence.lacks_base.store(true, Ordering::Release);

@@ -25,7 +25,7 @@ impl Core {
         let replica = self.view.role(self.view.config());
         shard.settings = Settings { active_expire, replica, ..self.view.settings().clone() };
         // While it was away the log may have been switched on or off, or a load have begun.
-        shard.effects.enabled = self.journal.records_effects(&self.view);
+        shard.effects.enabled = self.view.keeps_effects();
         self.store.put_back(shard);
         self.caches.tell_shard_of_caches(&mut self.store);
         // The gate must refuse an EXEC as a whole, before the shard refuses its writes one by one.
@@ -37,7 +37,7 @@ impl Core {
     /// Called when loading of the data set begins or ends.
     pub(crate) fn set_loading(&mut self, loading: bool) {
         self.view.set_loading(loading);
-        let records_effects = self.journal.records_effects(&self.view);
+        let records_effects = self.view.keeps_effects();
         if let Some(shard) = self.store.shard_mut() {
             shard.effects.enabled = records_effects;
         }
@@ -51,7 +51,7 @@ impl Core {
         self.store.configure(&self.view);
         self.counters.tracking = config.latency_tracking;
         self.counters.counts_ended_waits = config.has(Change::BlockedRunsAgain);
-        self.journal.configure(&self.view, &mut self.store, before.appendfsync);
+        self.journal.configure(&self.view, before.appendfsync);
         if !self.view.node().is_embedded() {
             memory::set_limits(config.maxmemory, config.headroom_bytes());
         }

@@ -6,7 +6,7 @@
 //! results.
 //!
 //! ```text
-//! effects of a turn ─▶ open chunk ─▶ write ─▶ (always) sync ─▶ durable: what waited for this number goes out
+//! windows of a turn ─▶ open chunk ─▶ write ─▶ (always) sync ─▶ durable: what waited for this number goes out
 //!                      chunks queue up while a write is under way: the next one takes all of them (group commit)
 //! ```
 //!
@@ -21,7 +21,7 @@
 //! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
 //! detect data that follows lost bytes.
 //!
-//! **Parts.** The log notes where the core's part of each [place](crate::exchange::commit) ends, and reports the place when that much is
+//! **Windows.** The log notes where each window of the [order](crate::exchange::commit) ends, and reports the window when that much is
 //! written. Without `always` a write also counts when it has failed, or when a sync has held it up for [`PATIENCE_MS`].
 //! What is acknowledged in this way dies with the process, so after [`UNWRITTEN_MAX`] the log is [overdue](Log::is_overdue), and
 //! writers wait.
@@ -31,16 +31,16 @@
 
 use crate::exchange::durability::{Mark, Segment};
 use crate::observe::clock::{Moment, SteadyMs};
+use crate::persistence::aof_reader::GUARD;
 use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::digests::DigestSum;
-use crate::persistence::places::{OPENING, Trailer};
 use crate::persistence::position::LogEnd;
-use crate::persistence::segment::TimeMarks;
+use crate::persistence::segment::SegmentSeq;
 use crate::persistence::segment::{Line, SETTLED, SegmentEncoder};
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::windows::{self, CLOSING, Opening};
 use kvconfig::values::AppendFsync;
 use kvheap::Account;
-use kvshard::Effects;
+use kvreplication::encoded::Encoded;
 use kvshard::codec::crc64::crc64;
 use kvshard::effects::Sink;
 use kvshard::rope::Rope;
@@ -73,17 +73,14 @@ pub(crate) struct Log {
     unwritten_sum: Option<DigestSum>,
     /// Encoder for the current segment; its timestamps follow the configuration.
     encoder: SegmentEncoder,
-    /// `None`: the segment gets none.
-    time_marks: Option<TimeMarks>,
-    /// Nothing but annotations has been appended since the switch to the segment.
-    is_at_head: bool,
+    /// The segment has the [`GUARD`].
+    is_guarded: bool,
+    /// The files say already that this core has all its windows up to this number.
+    whole_to: u64,
     /// Chunks to be written, the oldest first; the last one still grows, if it is of the present segment.
     queue: VecDeque<Chunk>,
-    /// The segment notes places, and (`is_in_part`) has commands that no trailer follows yet.
-    has_places: bool,
-    is_in_part: bool,
-    /// The places whose parts are not reported as written, each with the part's last chunk.
-    parts: VecDeque<(u64, u64)>,
+    /// The ids of the windows that are not reported as written, each with its last chunk.
+    windows: VecDeque<(u64, u64)>,
     /// The number of the newest chunk.
     last_chunk: u64,
     /// Without `always`: replies do not wait for the writes up to this chunk, as the disk is slow or fails.
@@ -201,9 +198,7 @@ impl Log {
         self.digest = 0;
         self.appended_bytes = segment.as_ref().map_or(0, |segment| segment.len());
         self.encoder = SegmentEncoder::new(timestamps);
-        self.is_at_head = true;
-        self.is_in_part = false;
-        self.set_time_marks(self.time_marks.is_some());
+        self.is_guarded = segment.as_ref().is_some_and(|segment| segment.is_guarded);
         self.segment = segment.map(Arc::new);
         self.settles_at = None;
         if let Some((before, bytes)) = before.filter(|_| self.is_on() && !self.is_synced()) {
@@ -213,9 +208,10 @@ impl Log {
         self.unwritten_sum = sum;
     }
 
-    /// At the start: takes the digest of what the segment has already, and the sum of all earlier segments. The first sync of
-    /// `everysec` is due a second later.
-    pub(crate) fn begin(&mut self, now_ms: SteadyMs, own: u64, earlier: Option<DigestSum>) {
+    /// At the start: takes the digest of what the segment has already, and the sum of all earlier segments, and the last window's
+    /// number. The first sync of `everysec` is due a second later.
+    pub(crate) fn begin(&mut self, now_ms: SteadyMs, own: u64, earlier: Option<DigestSum>, last_number: u64) {
+        self.whole_to = last_number;
         self.digest = own;
         self.unwritten_sum = earlier;
         self.last_sync_ms = now_ms;
@@ -241,23 +237,6 @@ impl Log {
         self.encoder.set_timestamps(enabled);
     }
 
-    /// A node's only segment is in order by itself.
-    pub(crate) fn set_places(&mut self, enabled: bool) {
-        self.has_places = enabled;
-    }
-
-    pub(crate) fn set_time_marks(&mut self, enabled: bool) {
-        self.time_marks = enabled.then(TimeMarks::default);
-    }
-
-    fn mark_time(&mut self, now_ms: i64) {
-        // A load orders segments by their marks. Where they share keys, a clock that is set back would reorder a key's commands.
-        let marks = self.time_marks.as_mut().filter(|_| self.segment.as_ref().is_some_and(|segment| !segment.continues_set));
-        if let Some(line) = marks.and_then(|marks| marks.next(now_ms, self.appended_bytes)) {
-            self.annotate(line.as_bytes());
-        }
-    }
-
     pub(crate) fn segment(&self) -> Option<SegmentSeq> {
         self.segment.as_ref().map(|segment| segment.seq)
     }
@@ -276,73 +255,62 @@ impl Log {
         self.syncing.is_some()
     }
 
-    /// Appends what a shard has done. `now_ms` is the time since 1970.
-    pub(crate) fn append(&mut self, now_ms: i64, effects: &mut Effects) {
-        if effects.is_empty() {
-            return;
-        }
-        self.is_at_head = false;
-        self.begin_part();
-        self.mark_time(now_ms);
-        self.encode_commands(now_ms, effects);
-        effects.clear();
-    }
-
-    /// Appends what a transaction has done to this core's keys.
-    pub(crate) fn append_transaction(&mut self, now_ms: i64, effects: &Effects) {
-        self.begin_part();
-        // A transaction that has begun the segments concerns all cores' keys, and must be replayed before anything else in them.
-        if !std::mem::take(&mut self.is_at_head) {
-            self.mark_time(now_ms);
-        }
-        self.encode_commands(now_ms, effects);
-    }
-
-    fn encode_commands(&mut self, now_ms: i64, effects: &Effects) {
+    /// Appends a window. `now_ms` is the time since 1970. A node's only segment is in order by itself, and needs no `opening`.
+    pub(crate) fn append(&mut self, now_ms: i64, opening: Option<Opening>, commands: &[Encoded]) {
+        let needs_guard = opening.is_some() && !std::mem::replace(&mut self.is_guarded, true);
         let mut digest = self.digest;
         self.encode(|encoder, out| {
+            if needs_guard {
+                out.tail().extend_from_slice(GUARD);
+            }
             encoder.timestamp(now_ms / 1000, out.tail());
+            if let Some(opening) = opening {
+                opening.write(out.tail());
+            }
             let mut earlier = out.len();
-            encoder.effects(now_ms / 1000, effects, out);
+            for batch in commands {
+                encoder.commands(batch, out);
+            }
             for piece in out.pieces() {
                 let skipped = earlier.min(piece.bytes.len());
                 earlier -= skipped;
                 digest = crc64(digest, &piece.bytes[skipped..]);
             }
+            if opening.is_some() {
+                out.tail().extend_from_slice(CLOSING);
+            }
         });
         self.digest = digest;
+        self.whole_to = opening.map_or(self.whole_to, |opening| opening.number);
     }
 
-    fn begin_part(&mut self) {
-        if self.has_places && !std::mem::replace(&mut self.is_in_part, true) {
-            self.annotate(OPENING);
+    /// Notes in the segment that the core has no further window up to `number`.
+    pub(crate) fn note_whole_to(&mut self, number: u64) {
+        if std::mem::replace(&mut self.whole_to, number) < number {
+            self.annotate(&windows::whole_to(number));
         }
     }
 
-    /// Ends the core's part of a place.
-    pub(crate) fn end_part(&mut self, place: u64, trailer: Option<Trailer>) {
-        if let Some(trailer) = trailer {
-            self.is_in_part = false;
-            self.encode(|_, out| trailer.write(out.tail()));
-        }
-        Account::Log.within(|| self.parts.push_back((place, self.last_chunk)));
+    /// Has the window with this id reported when all that is appended now is written.
+    pub(crate) fn end_window(&mut self, id: u64) {
+        Account::Log.within(|| self.windows.push_back((id, self.last_chunk)));
     }
 
     #[inline]
-    pub(crate) fn has_written_parts(&self) -> bool {
-        self.parts.front().is_some_and(|(_, chunk)| *chunk <= self.durable())
+    pub(crate) fn has_written_windows(&self) -> bool {
+        self.windows.front().is_some_and(|(_, chunk)| *chunk <= self.durable())
     }
 
     #[inline]
-    pub(crate) fn has_parts(&self) -> bool {
-        !self.parts.is_empty()
+    pub(crate) fn has_windows(&self) -> bool {
+        !self.windows.is_empty()
     }
 
-    /// The places whose parts have been written since the last call.
-    pub(crate) fn take_written_parts(&mut self) -> impl Iterator<Item = u64> {
+    /// The ids of the windows that have been written since the last call.
+    pub(crate) fn take_written_windows(&mut self) -> impl Iterator<Item = u64> {
         let durable = self.durable();
-        let count = self.parts.partition_point(|(_, chunk)| *chunk <= durable);
-        self.parts.drain(..count).map(|(place, _)| place)
+        let count = self.windows.partition_point(|(_, chunk)| *chunk <= durable);
+        self.windows.drain(..count).map(|(id, _)| id)
     }
 
     /// Appends a line that is no command.

@@ -98,13 +98,13 @@ pub(crate) struct WorkQueue {
 }
 
 impl Work {
-    /// `None`: the work has no successor that could overtake it on another shard. Otherwise whether it may write.
-    pub(crate) fn followed_write(&self) -> Option<bool> {
+    /// Whether the work may write, and has a successor that could overtake it on another shard.
+    pub(crate) fn is_followed_write(&self) -> bool {
         match self {
-            Work::Command { item, .. } => item.followed_write(),
-            Work::Fragments(batch) => batch.followed_write(),
-            Work::Acquire(acquire) => acquire.is_followed.then_some(true),
-            Work::Job { .. } => None,
+            Work::Command { item, .. } => item.is_followed_write(),
+            Work::Fragments(batch) => batch.is_followed_write(),
+            Work::Acquire(acquire) => acquire.is_followed,
+            Work::Job { .. } => false,
         }
     }
 

@@ -10,7 +10,7 @@
 use super::Asker;
 use crate::observe::clock::SteadyMs;
 use crate::observe::log;
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use std::path::PathBuf;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

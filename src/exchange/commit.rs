@@ -1,31 +1,35 @@
 //! The one order of the node's changes, and how far it is committed. `docs/design/order.md` has the model.
 //!
 //! A post that brings work to shards takes the next *place*, and leaves a [`Marker`] behind that work in each participant's mailbox.
-//! What a core has done up to a marker is its [`PlacePart`]. Places then pass three points, always in their order:
+//! What a core has done up to a marker is its [`PlacePart`]. Places then pass four points, always in their order:
 //!
 //! | point | when | what follows |
 //! |---|---|---|
-//! | fed | all parts have come, and no core is *open* | their effects enter the replication stream, as one *window* |
-//! | written | each part is in its segment; with `always`, on disk | replicas may get the window |
+//! | cut | all parts have come, and no core is *open* | the core that has brought the last part encodes their effects, as one *window* |
+//! | fed | that core has appended the window to its log | the window goes to the peers thread |
+//! | written | it is in that core's segment; with `always`, on disk | replicas may get it |
 //! | committed | the replicas' sockets have the window too | replies that may show it leave |
 //!
-//! A core is open while a command waits there whose successors may have run elsewhere. The order cannot end at such a place.
+//! A core is open while a write waits there whose successors may have run elsewhere. The order cannot end at such a place.
 //!
-//! A core takes the lock once for a post, and once for a slice's parts.
+//! A core takes the lock once for a post, once for a slice's parts, and once for the windows that it has made of them.
 
-use super::durability::Undurable;
+use super::durability::{Mark, Segment, Undurable};
 use super::peers::ToPeers;
 use super::uncommitted::WrittenKeys;
 use super::{Asker, backup::BackupOrder, coordinator::Order, replication::Replication};
-use crate::persistence::places::Trailer;
+use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::position::LogEnd;
+use crate::persistence::segment::SegmentSeq;
+use crate::persistence::windows::Opening;
 use crossbeam_channel::Sender;
 use crossbeam_utils::CachePadded;
+use kvreplication::encoded::Encoded;
 use kvreplication::merge::RankedEffects;
 use kvshard::ShardId;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// With so many complete places behind an open core, the cores post no further commands. Under steady load some core would
 /// otherwise always be open.
@@ -36,16 +40,16 @@ const OPEN_PLACES_MAX: u64 = 16;
 pub(crate) enum PlaceNeed {
     #[default]
     None,
-    /// A place for work that changes no data. No segment notes it, and no reply waits for it.
+    /// A place for work that changes no data. No reply waits for it.
     Reads,
     Writes,
 }
 
 impl PlaceNeed {
-    /// For work that may be overtaken, and that does or does not write; `None`: for other work.
+    /// A write needs the place of its post if its client's later commands may overtake it.
     #[inline]
-    pub(crate) fn of(writes: Option<bool>) -> PlaceNeed {
-        writes.map_or(PlaceNeed::None, |writes| if writes { PlaceNeed::Writes } else { PlaceNeed::Reads })
+    pub(crate) fn of(is_followed_write: bool) -> PlaceNeed {
+        if is_followed_write { PlaceNeed::Writes } else { PlaceNeed::None }
     }
 }
 
@@ -54,30 +58,58 @@ impl PlaceNeed {
 pub(crate) struct Marker {
     pub place: u64,
     pub need: PlaceNeed,
-    /// `None`: the segments do not note this place.
-    pub trailer: Option<Trailer>,
 }
 
-/// What happens once all earlier effects are in the stream.
+/// What happens behind all earlier effects.
 pub(crate) enum Notice {
     ToPeers(ToPeers),
     /// The coordinator copies the segments up to here.
     SealBackup(Asker),
+    /// The cores go on in these segments. Without any, logging is off.
+    Segments(Vec<Segment>),
+    /// Each core places the mark in its log.
+    Mark(Arc<Mark>, Option<Checkpoint>),
+    /// The node has become a primary.
+    Promoted,
+}
+
+/// What the order gives a core to do with its log.
+pub(crate) enum LogTask {
+    /// Encode a window, and append it if it has an `opening`. `is_promoted`: it is a new primary's first.
+    Window {
+        id: u64,
+        effects: Vec<RankedEffects>,
+        opening: Option<Opening>,
+        is_promoted: bool,
+    },
+    /// It counts as a window without effects, so that the order learns where the log ends then.
+    Switch {
+        id: u64,
+        segment: Option<Segment>,
+    },
+    Mark(Arc<Mark>, Option<Checkpoint>),
+}
+
+/// What a core has made of a window.
+pub(crate) struct Appended {
+    pub id: u64,
+    pub for_replicas: Vec<Encoded>,
+    /// `None`: the log is off.
+    pub log_end: Option<LogEnd>,
 }
 
 /// What one core has done for a place.
 #[derive(Default)]
 pub(crate) struct PlacePart {
-    /// Empty if the node feeds no stream.
     pub effects: Vec<RankedEffects>,
+    /// One of them is a change for the files.
+    pub is_for_files: bool,
     /// With majority commit: the keys of these effects.
     pub written: Vec<WrittenKeys>,
     pub notices: Vec<Notice>,
     pub is_open: bool,
     /// The core holds all shards, so the stream may end here even if a core is open: whatever waits comes later.
     pub is_barrier: bool,
-    /// `None`: the log is off, or has commands of a later place.
-    pub log_end: Option<LogEnd>,
 }
 
 /// The threads that get what the order passes on.
@@ -94,29 +126,40 @@ pub(crate) struct CommitOrder {
     committed: CachePadded<AtomicU64>,
     /// See [`OPEN_PLACES_MAX`].
     is_lagging: CachePadded<AtomicBool>,
+    /// By core: whether [`Places::tasks`] has any.
+    has_tasks: Box<[CachePadded<AtomicBool>]>,
     places: Mutex<Places>,
 }
 
 /// Places are numbered from 1. Each counter is the last place that has reached its point.
 #[derive(Default)]
 struct Places {
-    /// Those behind `written`.
+    /// Those behind `cut`.
     entries: VecDeque<PlaceEntry>,
     complete: u64,
-    fed: u64,
+    cut: u64,
     /// No core was open at this place.
     closed: u64,
-    written: u64,
     sent: u64,
     open_cores: Vec<ShardId>,
-    /// Those that are not committed.
+    /// Those that are not committed. Windows have ids from 0, and each counter is the id of the first that has not reached its point.
     windows: VecDeque<Window>,
-    /// By core, as of `fed`.
+    fed_windows: u64,
+    written_windows: u64,
+    committed_windows: u64,
+    /// By core.
+    tasks: Vec<Vec<LogTask>>,
+    /// By core, as of the windows that are fed.
     log_ends: Vec<Option<LogEnd>>,
+    /// By core: its segment, and its next window's opening without the number. Empty: logging is off.
+    openings: Vec<(SegmentSeq, Opening)>,
+    /// The number of the last [`Opening`], and its segment unless that was on disk at the start.
+    last_number: u64,
+    last_segment: Option<SegmentSeq>,
+    /// No window has been logged since [`Notice::Promoted`].
+    is_promoted: bool,
     /// How many times effects have entered the stream.
     feeds: u64,
-    /// The number of the last [`Trailer`].
-    last_trailer: u64,
     /// Calls of [`CommitOrder::suspend_commits`] that are not ended.
     suspensions: usize,
     /// Cores that sleep until a place is committed.
@@ -127,39 +170,47 @@ struct Places {
 
 struct PlaceEntry {
     origin: ShardId,
-    /// Parts that have not come, and that are not written.
+    /// Parts that have not come.
     missing: usize,
-    unwritten: usize,
     parts: Vec<(ShardId, PlacePart)>,
 }
 
-/// Places that have entered the stream together.
+/// Places whose effects are logged and streamed together.
+#[derive(Default)]
 struct Window {
     last: u64,
     is_closed: bool,
+    /// The core that appends it, and what that has made of it.
+    core: Option<ShardId>,
+    appended: Option<Appended>,
+    is_unwritten: bool,
+    written_keys: Vec<WrittenKeys>,
+    notices: Vec<Notice>,
     awaits_replicas: bool,
     undurable: Option<Undurable>,
 }
 
 impl CommitOrder {
     pub(crate) fn new(cores: usize) -> CommitOrder {
+        let tasks = std::iter::repeat_with(Vec::new).take(cores).collect();
         CommitOrder {
             posts: CachePadded::default(),
             last_write: CachePadded::default(),
             committed: CachePadded::default(),
             is_lagging: CachePadded::default(),
-            places: Mutex::new(Places { log_ends: vec![None; cores], ..Places::default() }),
+            has_tasks: std::iter::repeat_with(CachePadded::default).take(cores).collect(),
+            places: Mutex::new(Places { tasks, log_ends: vec![None; cores], ..Places::default() }),
         }
     }
 
-    /// At the start: lets the trailers go on from the last one in the files.
-    pub(crate) fn continue_trailers(&self, last: u64) {
-        self.lock().last_trailer = last;
-    }
-
-    /// At the start: notes where a core's log ends before its first part.
-    pub(crate) fn begin_log(&self, core: ShardId, end: Option<LogEnd>) {
-        self.lock().log_ends[core] = end;
+    /// At the start: notes where a core's log ends, and the last number in the files. Windows are logged once all cores have called.
+    pub(crate) fn begin_log(&self, core: ShardId, end: Option<LogEnd>, last_number: u64) {
+        let mut places = self.lock();
+        places.log_ends[core] = end;
+        places.last_number = last_number;
+        let first = Opening { after: last_number, ..Opening::default() };
+        let openings = places.log_ends.iter().map(|end| Some((end.as_ref()?.segment, first))).collect::<Option<_>>();
+        places.openings = openings.unwrap_or_default();
     }
 
     /// The number of the next post. The caller holds all its mailboxes.
@@ -168,43 +219,53 @@ impl CommitOrder {
         self.posts.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The next place. The caller holds the mailboxes of all `participants`. `is_logged`: the segments note places.
-    pub(crate) fn take_place(&self, origin: ShardId, participants: usize, need: PlaceNeed, is_logged: bool) -> Marker {
+    /// The next place. The caller holds the mailboxes of all `participants`.
+    pub(crate) fn take_place(&self, origin: ShardId, participants: usize, need: PlaceNeed) -> Marker {
         let mut places = self.lock();
-        places.entries.push_back(PlaceEntry { origin, missing: participants, unwritten: participants, parts: Vec::new() });
+        places.entries.push_back(PlaceEntry { origin, missing: participants, parts: Vec::new() });
         let place = places.last();
-        let writes = need == PlaceNeed::Writes;
-        if writes {
+        if need == PlaceNeed::Writes {
             self.last_write.store(place, Ordering::Release);
         }
-        let trailer = (writes && is_logged).then(|| {
-            places.last_trailer += 1;
-            Trailer { number: places.last_trailer, parts: participants as u32, is_open: false }
-        });
-        Marker { place, need, trailer }
+        Marker { place, need }
     }
 
-    /// Takes a core's new `parts`, and the places of its parts that are `written` now. Adds the cores to wake to `woken`.
+    /// Takes a core's new `parts`, the windows that it has `appended`, and the ids of those that are `written` now. Returns its next
+    /// tasks. Adds the cores to wake to `woken`.
     pub(crate) fn deliver(
         &self,
         core: ShardId,
         parts: impl Iterator<Item = (u64, PlacePart)>,
+        appended: impl Iterator<Item = Appended>,
         written: impl Iterator<Item = u64>,
         outlets: Outlets<'_>,
         woken: &mut Vec<ShardId>,
-    ) {
+    ) -> Vec<LogTask> {
         let mut places = self.lock();
         for (place, part) in parts {
-            let entry = places.entry(place);
+            let at = (place - places.cut - 1) as usize;
+            let entry = &mut places.entries[at];
             entry.missing -= 1;
             // The origin core has the effects of its transactions, which precede what has waited for their keys elsewhere.
             let at = if core == entry.origin { 0 } else { entry.parts.len() };
             entry.parts.insert(at, (core, part));
         }
-        for place in written {
-            places.entry(place).unwritten -= 1;
+        for appended in appended {
+            let id = appended.id;
+            places.window(id).appended = Some(appended);
         }
-        places.feed_complete(outlets);
+        for id in written {
+            places.window(id).is_unwritten = false;
+        }
+        if places.cut_complete(core) {
+            for other in ShardId::all(places.tasks.len()).filter(|other| *other != core) {
+                self.has_tasks[other].store(true, Ordering::Release);
+                woken.push(other);
+            }
+        }
+        let tasks = std::mem::take(&mut places.tasks[core]);
+        self.has_tasks[core].store(false, Ordering::Relaxed);
+        places.feed_appended(outlets);
         places.pass_written(outlets.replication);
         let is_lagging =
             places.complete - places.closed > OPEN_PLACES_MAX && self.last_write.load(Ordering::Relaxed) > places.closed;
@@ -216,6 +277,19 @@ impl CommitOrder {
             drop(places);
             outlets.replication.mailbox().relay(core);
         }
+        tasks
+    }
+
+    /// Whether another core has left tasks for `core`.
+    #[inline]
+    pub(crate) fn has_tasks(&self, core: ShardId) -> bool {
+        self.has_tasks[core].load(Ordering::Acquire)
+    }
+
+    /// The number of the last window that is logged, unless `core` has tasks: it has then appended all its windows up to this one.
+    pub(crate) fn last_number(&self, core: ShardId) -> Option<u64> {
+        let places = self.lock();
+        places.tasks[core].is_empty().then_some(places.last_number)
     }
 
     /// Notes that the replicas' sockets have the stream up to `place`, as far as they can take it. Returns the cores to wake.
@@ -245,9 +319,10 @@ impl CommitOrder {
         if places.suspensions > 0 {
             return;
         }
-        let Places { windows, written, sent, sleepers, .. } = places;
-        let is_done = |window: &Window| window.last <= *written && (!window.awaits_replicas || window.last <= *sent);
-        let done = windows.iter().take_while(|window| is_done(window)).count();
+        let Places { windows, written_windows, committed_windows, sent, sleepers, .. } = places;
+        let written = windows.range(..(*written_windows - *committed_windows) as usize);
+        let done = written.take_while(|window| !window.awaits_replicas || window.last <= *sent).count();
+        *committed_windows += done as u64;
         if let Some(Window { last, .. }) = windows.drain(..done).rfind(|window| window.is_closed) {
             self.committed.store(last, Ordering::Release);
             woken.extend(sleepers.extract_if(.., |(_, place)| *place <= last).map(|(core, _)| core));
@@ -279,13 +354,19 @@ impl CommitOrder {
     /// Whether all places have entered the stream.
     pub(crate) fn is_fed(&self) -> bool {
         let places = self.lock();
-        places.fed == places.last()
+        places.entries.is_empty() && places.are_windows_fed()
+    }
+
+    /// Whether all changes that have a place are appended to the logs.
+    pub(crate) fn are_writes_appended(&self) -> bool {
+        let places = self.lock();
+        self.last_write.load(Ordering::Relaxed) <= places.cut && places.are_windows_fed()
     }
 
     /// Whether effects have entered the stream exactly `feeds` times, and no place has further ones.
     pub(crate) fn is_quiet_since(&self, feeds: u64) -> bool {
         let places = self.lock();
-        places.feeds == feeds && self.last_write.load(Ordering::Relaxed) <= places.closed
+        places.feeds == feeds && places.are_windows_fed() && self.last_write.load(Ordering::Relaxed) <= places.closed
     }
 
     /// Asks for `core` to be woken when `place` is committed. False: it is.
@@ -304,17 +385,25 @@ impl CommitOrder {
 
 impl Places {
     fn last(&self) -> u64 {
-        self.written + self.entries.len() as u64
+        self.cut + self.entries.len() as u64
     }
 
-    fn entry(&mut self, place: u64) -> &mut PlaceEntry {
-        assert!(place > self.written, "a place is kept until all its parts are written");
-        &mut self.entries[(place - self.written - 1) as usize]
+    fn next_window(&self) -> u64 {
+        self.committed_windows + self.windows.len() as u64
     }
 
-    /// Feeds the complete places, up to the last one at which the stream may end.
-    fn feed_complete(&mut self, outlets: Outlets<'_>) {
-        while let Some(entry) = self.entries.get((self.complete - self.written) as usize).filter(|entry| entry.missing == 0) {
+    fn window(&mut self, id: u64) -> &mut Window {
+        &mut self.windows[(id - self.committed_windows) as usize]
+    }
+
+    fn are_windows_fed(&self) -> bool {
+        self.fed_windows == self.next_window()
+    }
+
+    /// Gives `core` the complete places, up to the last one at which the order may end. True: all cores have got a task.
+    fn cut_complete(&mut self, core: ShardId) -> bool {
+        let mut concerns_all = false;
+        while let Some(entry) = self.entries.get((self.complete - self.cut) as usize).filter(|entry| entry.missing == 0) {
             self.complete += 1;
             for (core, part) in &entry.parts {
                 self.open_cores.retain(|open| open != core);
@@ -324,57 +413,112 @@ impl Places {
                 self.closed = self.complete;
             }
             if entry.parts.iter().any(|(_, part)| part.is_barrier) {
-                self.feed(self.complete, outlets);
+                concerns_all |= self.cut_window(self.complete, core);
             }
         }
-        if self.closed > self.fed {
-            self.feed(self.closed, outlets);
+        concerns_all | (self.closed > self.cut && self.cut_window(self.closed, core))
+    }
+
+    fn cut_window(&mut self, last: u64, core: ShardId) -> bool {
+        let mut all = PlacePart::default();
+        for (_, mut part) in self.entries.drain(..(last - self.cut) as usize).flat_map(|entry| entry.parts) {
+            all.effects.append(&mut part.effects);
+            all.written.append(&mut part.written);
+            all.notices.append(&mut part.notices);
+            all.is_for_files |= part.is_for_files;
+        }
+        self.cut = last;
+        let mut window = Window { last, is_closed: last == self.closed, written_keys: all.written, ..Window::default() };
+        let id = self.next_window();
+        if !all.effects.is_empty() {
+            let opening = self.openings.get_mut(core.index()).filter(|_| all.is_for_files).map(|(segment, next)| {
+                self.last_number += 1;
+                self.last_segment = Some(*segment);
+                let following = Opening { after: self.last_number, ..Opening::default() };
+                Opening { number: self.last_number, ..std::mem::replace(next, following) }
+            });
+            let is_promoted = opening.is_some() && std::mem::take(&mut self.is_promoted);
+            self.tasks[core].push(LogTask::Window { id, effects: all.effects, opening, is_promoted });
+            window.core = Some(core);
+            window.is_unwritten = true;
+        }
+        self.windows.push_back(window);
+        let mut concerns_all = false;
+        for notice in all.notices {
+            concerns_all |= matches!(notice, Notice::Segments(_) | Notice::Mark(..));
+            match notice {
+                Notice::Segments(segments) => self.switch_logs(segments),
+                Notice::Mark(mark, checkpoint) => {
+                    for tasks in &mut self.tasks {
+                        tasks.push(LogTask::Mark(mark.clone(), checkpoint));
+                    }
+                }
+                Notice::Promoted => self.is_promoted = true,
+                Notice::ToPeers(_) | Notice::SealBackup(_) => self.window(id).notices.push(notice),
+            }
+        }
+        concerns_all
+    }
+
+    fn switch_logs(&mut self, segments: Vec<Segment>) {
+        self.last_segment.take_if(|_| segments.is_empty());
+        let first = Opening { number: 0, after: self.last_number, earlier: self.last_segment };
+        self.openings = segments.iter().map(|segment| (segment.seq, first)).collect();
+        let mut segments = segments.into_iter();
+        for core in ShardId::all(self.tasks.len()) {
+            let id = self.next_window();
+            self.tasks[core].push(LogTask::Switch { id, segment: segments.next() });
+            self.windows.push_back(Window { last: self.cut, core: Some(core), is_unwritten: true, ..Window::default() });
         }
     }
 
-    fn feed(&mut self, last: u64, Outlets { replication, coordinator }: Outlets<'_>) {
-        let mut effects = Vec::new();
-        let mut written = Vec::new();
-        let mut notices = Vec::new();
-        for entry in self.entries.range_mut((self.fed - self.written) as usize..(last - self.written) as usize) {
-            for (core, mut part) in entry.parts.drain(..) {
-                effects.append(&mut part.effects);
-                written.append(&mut part.written);
-                notices.append(&mut part.notices);
-                self.log_ends[core] = part.log_end.or(self.log_ends[core]);
+    /// Passes on the windows that their cores have appended.
+    fn feed_appended(&mut self, Outlets { replication, coordinator }: Outlets<'_>) {
+        while let at = (self.fed_windows - self.committed_windows) as usize
+            && self.windows.get(at).is_some_and(|window| window.core.is_none() || window.appended.is_some())
+        {
+            let written = (self.written_windows - self.committed_windows) as usize;
+            let is_unwritten = self.windows.range(written..=at).any(|window| window.is_unwritten);
+            let window = &mut self.windows[at];
+            self.fed_windows += 1;
+            let mut commands = Vec::new();
+            if let Some((core, appended)) = window.core.zip(window.appended.take()) {
+                self.log_ends[core] = appended.log_end;
+                commands = appended.for_replicas;
             }
-        }
-        self.fed = last;
-        let has_effects = !effects.is_empty();
-        let awaits_replicas = has_effects && replication.has_online_replicas();
-        let is_unwritten = self.entries.range(..(last - self.written) as usize).any(|entry| entry.unwritten > 0);
-        let undurable = (has_effects && is_unwritten).then(Undurable::default);
-        let ends = || self.log_ends.iter().copied().collect::<Option<Vec<_>>>().unwrap_or_default();
-        if has_effects {
-            self.feeds += 1;
-            let until = undurable.as_ref().map(Undurable::until).unwrap_or_default();
-            let feed = ToPeers::Feed { effects, written, ends: ends(), until, awaited: awaits_replicas.then_some(last) };
-            self.is_relay_due |= replication.mailbox().queue(feed);
-        }
-        self.windows.push_back(Window { last, is_closed: last == self.closed, awaits_replicas, undurable });
-        for notice in notices {
-            match notice {
-                Notice::ToPeers(message) => self.is_relay_due |= replication.mailbox().queue(message),
-                Notice::SealBackup(asker) => {
-                    let ends = ends().iter().map(|end| (end.segment, end.bytes)).collect();
-                    let _node_ends = coordinator.send(Order::Backup(BackupOrder::Seal(asker, ends)));
+            let ends = || self.log_ends.iter().copied().collect::<Option<Vec<_>>>().unwrap_or_default();
+            if !commands.is_empty() || !window.written_keys.is_empty() {
+                self.feeds += 1;
+                window.awaits_replicas = replication.has_online_replicas();
+                window.undurable = is_unwritten.then(Undurable::default);
+                self.is_relay_due |= replication.mailbox().queue(ToPeers::Feed {
+                    commands,
+                    written: std::mem::take(&mut window.written_keys),
+                    ends: ends(),
+                    until: window.undurable.as_ref().map(Undurable::until).unwrap_or_default(),
+                    awaited: window.awaits_replicas.then_some(window.last),
+                });
+            }
+            for notice in window.notices.drain(..) {
+                match notice {
+                    Notice::ToPeers(message) => self.is_relay_due |= replication.mailbox().queue(message),
+                    Notice::SealBackup(asker) => {
+                        let ends = ends().iter().map(|end| (end.segment, end.bytes)).collect();
+                        let _node_ends = coordinator.send(Order::Backup(BackupOrder::Seal(asker, ends)));
+                    }
+                    _ => unreachable!("it has become a task"),
                 }
             }
         }
     }
 
     fn pass_written(&mut self, replication: &Replication) {
-        while self.written < self.fed && self.entries[0].unwritten == 0 {
-            self.entries.pop_front();
-            self.written += 1;
+        let mut is_awaited = false;
+        while self.written_windows < self.fed_windows && !self.window(self.written_windows).is_unwritten {
+            is_awaited |= self.window(self.written_windows).undurable.take().is_some();
+            self.written_windows += 1;
         }
-        let written = self.windows.iter_mut().take_while(|window| window.last <= self.written);
-        if written.filter_map(|window| window.undurable.take()).count() > 0 {
+        if is_awaited {
             self.is_relay_due |= replication.mailbox().queue(ToPeers::Durable);
         }
     }

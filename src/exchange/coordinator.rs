@@ -135,11 +135,17 @@ pub(crate) enum ToCore {
     Reply { to: Asker, reply: Vec<u8> },
     /// Log changes to this segment from here on. Sent before any client is served. See
     /// [`Log::begin`](crate::core::log::Log::begin).
-    Append { segment: Box<Segment>, digest: u64, earlier: Option<crate::persistence::digests::DigestSum>, done: Sender<()> },
+    Append {
+        segment: Box<Segment>,
+        digest: u64,
+        earlier: Option<crate::persistence::digests::DigestSum>,
+        last_number: u64,
+        done: Sender<()>,
+    },
     /// Switch all logs off, then drop `done`. For the first core, which switches them on again with a new base.
     StopAppending { done: Sender<()> },
-    /// The result of [`Order::OpenSegments`]: the segments, or the error. Results arrive in request order.
-    Segments(Result<Vec<Segment>, String>),
+    /// The result of [`Order::OpenSegments`]. `None`: that has failed.
+    Segments(Option<Vec<Segment>>),
     /// The data set is being loaded.
     Load(Load),
     /// Complete commands of the primary's stream, the database before them and the stream offset after them. For the first core.

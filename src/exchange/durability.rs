@@ -1,6 +1,6 @@
 //! Values that cores share about their logs: the file that each appends to, and whether a change is on disk.
 
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use std::sync::atomic::AtomicU64;
 
 use std::fs::File;
@@ -86,13 +86,15 @@ pub(crate) struct Segment {
     pub seq: SegmentSeq,
     /// Length of the file in bytes, which is the offset of the next write.
     pub bytes: AtomicU64,
-    /// Its set has commands from before the start, so the first segment may have some for this one's keys.
-    pub continues_set: bool,
+    /// It had the [guard](crate::persistence::aof_reader::GUARD) at the start.
+    pub is_guarded: bool,
 }
 
 impl Segment {
+    /// Locks the file, so that `--merge-aof` leaves it alone.
     pub(crate) fn new(file: File, seq: SegmentSeq, bytes: u64) -> Segment {
-        Segment { file: file.into(), seq, bytes: bytes.into(), continues_set: false }
+        let _file_system_has_no_locks = file.try_lock_shared();
+        Segment { file: file.into(), seq, bytes: bytes.into(), is_guarded: false }
     }
 
     /// See [`Segment::bytes`]. Only the thread that has the segment's log changes it.

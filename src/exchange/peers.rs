@@ -11,11 +11,11 @@ use kvcluster::Exported;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
 use kvreplication::backlog::Chunk;
+use kvreplication::encoded::Encoded;
 use kvreplication::failover::Ask;
 use kvreplication::history::Position;
 use kvreplication::majority::saved::{Found, Saved};
 use kvreplication::majority::wire::Message;
-use kvreplication::merge::RankedEffects;
 use kvreplication::primary::request::{About, SyncRequest};
 use kvshard::Effects;
 use kvshard::ShardId;
@@ -38,7 +38,7 @@ pub(crate) enum ToPeers {
     /// A window of the [order](super::commit), for the replication stream. This message and all later ones are held until
     /// `until` is over. `ends`: where each core's log ends with it. `awaited`: the window's
     /// last place, if replies wait until the replicas' sockets have it.
-    Feed { effects: Vec<RankedEffects>, written: Vec<WrittenKeys>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
+    Feed { commands: Vec<Encoded>, written: Vec<WrittenKeys>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
     /// Replies wait until a majority has the stream so far.
     Barrier(Barrier),
     /// See [`Input::Spilled`](kvreplication::primary::Input::Spilled).

@@ -10,7 +10,7 @@ use super::phase::{Phase, SharedPhase};
 use super::pieces::{PieceSender, Restraint};
 use crate::observe::clock::{AtomicSteadyMs, Moment, SteadyMs};
 use crate::observe::events;
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use kvconfig::Config;
 use kvreplication::primary::request::Contents;
 use kvshard::keyspace::NewerForm;

@@ -9,7 +9,7 @@ use crate::exchange::durability::Mark;
 use crate::exchange::phase::Phase;
 use crate::persistence::checkpoint::Checkpoint;
 use crate::persistence::digests::BaseDigest;
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use kvreplication::history::{Offset, Position, ReplId};
 use kvreplication::replicator::Replicator;
 use kvshard::ShardId;

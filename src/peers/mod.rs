@@ -284,13 +284,12 @@ impl<T: Transport> Peers<T> {
 
     fn handle(&mut self, message: ToPeers) {
         match message {
-            ToPeers::Feed { effects, written, ends, until, awaited } => {
-                let bytes = effects.iter().map(|ranked| ranked.effects.total_bytes()).sum();
-                self.context.node.replication.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-                for merged in kvreplication::merge::merge(&effects) {
+            ToPeers::Feed { commands, written, ends, until, awaited } => {
+                for batch in commands {
+                    self.context.node.replication.queued_bytes.fetch_sub(batch.bytes_len(), Ordering::Relaxed);
                     #[cfg(test)]
-                    crate::core::trace::tell(crate::core::trace::Event::Streamed(&merged));
-                    self.machine.feed(merged);
+                    crate::core::trace::tell(crate::core::trace::Event::Streamed(&batch));
+                    self.machine.feed(batch);
                 }
                 self.checkpoints.count_feed();
                 match self.majority.is_in_group() {

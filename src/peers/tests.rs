@@ -14,7 +14,7 @@ use kvconfig::Config;
 use kvconfig::Mode;
 use kvconfig::structures::PrimaryAddress;
 use kvmachine::Address;
-use kvreplication::merge::{EffectRun, RankedEffects};
+use kvreplication::encoded::Encoded;
 use kvreplication::primary::request::{About, SyncRequest};
 use std::os::fd::OwnedFd;
 
@@ -103,15 +103,9 @@ impl Script {
 
     fn feed(&mut self, command: &str, until: Until) {
         let effects = crate::persistence::segment::testing::groups(&[&[(0, command)]]);
-        self.node.replication.queued_bytes.fetch_add(effects.total_bytes(), Ordering::Relaxed);
-        let runs = vec![EffectRun { end: 1, rank: Default::default(), kind: Default::default() }];
-        self.take(ToPeers::Feed {
-            written: Vec::new(),
-            effects: vec![RankedEffects { core: ShardId::FIRST, effects, runs }],
-            ends: Vec::new(),
-            until,
-            awaited: None,
-        });
+        let commands = Vec::from_iter(Encoded::groups(&effects));
+        self.node.replication.queued_bytes.fetch_add(commands[0].bytes_len(), Ordering::Relaxed);
+        self.take(ToPeers::Feed { written: Vec::new(), commands, ends: Vec::new(), until, awaited: None });
     }
 
     /// What was posted to a connection since the last call, without the lengths in front of words.

@@ -30,6 +30,9 @@ use std::fmt;
 use kvshard::Args;
 use memchr::memchr;
 
+/// Stands before a segment's first [window](super::windows), and is read as an annotation. redis-server and releases up to 0.3.0
+/// would load the segments one after the other. They stop at this unknown command instead, and show its name.
+pub(crate) const GUARD: &[u8] = b"*1\r\n$45\r\nrun kvcore --merge-aof on this manifest first\r\n";
 /// The prefix of all kvcore-specific annotations.
 const OWN_ANNOTATION: &[u8] = b"#KV";
 /// Longest annotation line, including CR LF: redis-server 7 reads lines into a 1024-byte buffer, and parses the overflow as a
@@ -233,6 +236,13 @@ impl AofReader {
         self.buffer.extend_from_slice(chunk);
     }
 
+    /// Whether the next item is known to be a command.
+    #[inline]
+    pub fn is_at_command(&self) -> bool {
+        let rest = &self.buffer[self.start..];
+        rest.first() == Some(&b'*') && !rest.starts_with(GUARD) && !GUARD.starts_with(rest)
+    }
+
     /// Bytes that the argument being read still lacks, by its claimed length.
     pub fn missing_bytes(&self) -> usize {
         let Progress { item, len, .. } = self.progress;
@@ -316,7 +326,14 @@ impl AofReader {
         loop {
             let rest = &self.buffer[self.start..];
             match rest.first() {
-                Some(b'*') => return self.command(),
+                Some(b'*') => match self.command()? {
+                    Found::Command { start, .. } if self.buffer[start..self.start] == *GUARD => {
+                        if self.with_annotations {
+                            return Ok(Found::Annotation { start, end: self.start });
+                        }
+                    }
+                    found => return Ok(found),
+                },
                 Some(b'#') => {
                     self.is_text = true;
                     let window = &rest[..rest.len().min(LINE_BYTES_MAX)];

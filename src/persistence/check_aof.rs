@@ -21,10 +21,11 @@ use kvshard::number::leading_integer;
 use super::manifest::{LINE_BYTES_MAX as MANIFEST_LINE_BYTES_MAX, Manifest};
 use super::rdb_input;
 use super::segment::Line;
-use super::spanning::SegmentSeq;
+use super::segment::SegmentSeq;
 use crate::observe::log;
 use kvconfig::structures::os_reason;
-use repair::{Checked, Reading, read_as_start};
+pub(super) use repair::read_as_start;
+use repair::{Checked, Reading};
 
 /// Longest header line of a command. A longer one counts as a line without CR LF.
 const HEADER_BYTES_MAX: usize = 127;
@@ -303,7 +304,7 @@ impl Check<'_> {
     /// Moves the end of a file, whose commands begin at `start`, to the first thing that a start refuses.
     fn apply_rules_of_start(&mut self, checked: &mut Checked, start: u64, subject: &Subject<'_>) -> Result<(), Stop> {
         let read = read_as_start(subject.path, start..checked.end, subject.segment);
-        let Reading { contents, damage } =
+        let Reading { contents, damage, .. } =
             read.or_else(|_| self.stop(&format!("Failed to read from AOF {}, aborting...\n", subject.name)))?;
         if let Some(damage) = damage {
             (checked.end, self.error) = (contents.bytes, format!("0x{:16x}: {damage}", contents.bytes));

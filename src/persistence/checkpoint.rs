@@ -13,7 +13,7 @@
 use super::digests::{self, BaseDigest, DigestSum};
 use super::recovery::{Contents, Recovery};
 use super::segment::Line;
-use super::spanning::SegmentSeq;
+use super::segment::SegmentSeq;
 use kvreplication::history::{Offset, Position, ReplId};
 use kvshard::codec::crc64::crc64;
 use std::collections::BTreeMap;

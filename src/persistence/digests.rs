@@ -10,7 +10,7 @@
 //! A core writes that line for its previous segment. After a start it writes one for all that the start has loaded.
 
 use super::recovery::Contents;
-use super::spanning::SegmentSeq;
+use super::segment::SegmentSeq;
 use kvshard::codec::crc64::crc64;
 use kvshard::codec::envelope;
 use std::fs::File;

@@ -1,6 +1,6 @@
 //! redis-server 7 starts from what this module writes: a manifest with a base and one segment for each core, annotations and all.
 
-use super::spanning::Redundancy;
+use super::legacy::spanning::Redundancy;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -12,9 +12,10 @@ use kvshard::effects::write_command;
 
 use super::aof_reader::LINE_BYTES_MAX;
 use super::disk::Disk;
+use super::legacy::spanning::{Operation, OperationId, SegmentPart};
 use super::manifest::{BaseFormat, Manifest, store};
 use super::segment::SegmentEncoder;
-use super::spanning::{Operation, OperationId, SegmentPart, SegmentSeq};
+use super::segment::SegmentSeq;
 
 const STARTUP: Duration = Duration::from_secs(20);
 const MANIFEST: &str = "appendonly.aof.manifest";

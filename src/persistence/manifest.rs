@@ -189,6 +189,14 @@ impl Manifest {
         Some(self.base.insert(Entry { name, seq, kind: Kind::Base }))
     }
 
+    /// Puts one new incremental file in place of those from the index `first` on. `None` when there are no more numbers.
+    pub(crate) fn merge_from(&mut self, stem: &str, first: usize) -> Option<&Entry> {
+        let end = self.incremental.len();
+        self.open_segments(stem, 1, 1)?;
+        self.incremental.drain(first..end);
+        self.incremental.last()
+    }
+
     /// A new generation: one base and `segments` incremental files; every file of before becomes history.
     #[cfg(test)]
     pub(crate) fn new_generation(&self, stem: &str, format: BaseFormat, segments: usize) -> Option<Manifest> {

@@ -11,15 +11,16 @@ pub(crate) mod cut;
 pub(crate) mod digests;
 pub(crate) mod disk;
 pub(crate) mod guard;
+pub(crate) mod interleave;
+pub(crate) mod legacy;
 pub(crate) mod manifest;
 pub(crate) mod membership;
-pub(crate) mod places;
+pub(crate) mod merge_aof;
 pub(crate) mod position;
 pub(crate) mod rdb_input;
 pub(crate) mod recovery;
 pub(crate) mod segment;
-pub(crate) mod spanning;
-pub(crate) mod staged;
+pub(crate) mod windows;
 
 #[cfg(test)]
 mod loading_tests;

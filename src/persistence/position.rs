@@ -14,18 +14,18 @@
 //!         <count> <id> <offset> <db> <base seq> <base digest>{ <seq>:<bytes>:<digest>:<db>}\n<the stream's last bytes>
 //! ```
 
-use super::aof_reader::{AofItem, AofReader};
+use super::aof_reader::AofItem;
 use super::checkpoint::Latest;
 use super::digests::BaseDigest;
+use super::interleave::{Span, read_in_order, read_with_databases};
 use super::recovery::Contents;
-use super::spanning::SegmentSeq;
+use super::segment::SegmentSeq;
 use kvreplication::history::{Offset, Position, ReplId};
 use kvshard::codec::crc64::crc64;
 use kvshard::{Args, Effects};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const SLOT_BYTES: u64 = 1 << 20;
@@ -33,7 +33,7 @@ const HEAD_BYTES: usize = 16;
 /// More of the stream than this is not kept. A replica that has missed it gets a full synchronization.
 pub(crate) const RECENT_BYTES_MAX: u64 = 256 << 10;
 
-/// The end of a core's part of a place.
+/// The end of a core's log, behind a window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LogEnd {
     pub segment: SegmentSeq,
@@ -118,11 +118,22 @@ impl PositionRecord {
         let tails = self
             .tails(segments)
             .filter(|tails| tails.iter().map(|tail| tail.own.bytes - tail.from.bytes).sum::<u64>() <= bytes_max)?;
+        for tail in &tails {
+            tail.has_commands()?;
+        }
+        let span = |tail: &Tail<'_>| Span { path: tail.path.to_owned(), range: tail.from.bytes..tail.own.bytes };
+        let spans: Vec<Span> = tails.iter().map(span).collect();
         let mut commands = Effects::default();
         commands.begin();
-        for tail in tails {
-            tail.read(|db, args| commands.push(db, None, args.iter()))?;
-        }
+        read_with_databases(&spans, tails.iter().map(|tail| tail.from.db).collect(), |db, item| {
+            if let AofItem::Command(command) = item
+                && is_change(command.args)
+            {
+                commands.push(db, None, command.args.iter());
+            }
+            Ok(())
+        })
+        .ok()?;
         commands.end();
         Some(commands)
     }
@@ -131,7 +142,7 @@ impl PositionRecord {
     pub(crate) fn latest(&self, segments: &[(&Contents, &Path)]) -> Option<Latest> {
         let mut latest = Latest { position: self.position, is_exact: true, is_refetchable: false, cuts: BTreeMap::new() };
         for tail in self.tails(segments)? {
-            tail.read(|_, _| latest.is_exact = false)?;
+            latest.is_exact &= !tail.has_commands()?;
             let end = tail.from.bytes.max(tail.own.head_bytes);
             latest.cuts.extend((end < tail.own.bytes).then_some((tail.own.segment, end)));
         }
@@ -167,32 +178,30 @@ struct Tail<'a> {
 }
 
 impl Tail<'_> {
-    /// Passes each command to `take`, with its database. `None`: the segment's digest shows that it was not the record's up to there.
-    fn read(&self, mut take: impl FnMut(usize, Args<'_>)) -> Option<()> {
-        let LogEnd { mut digest, mut db, bytes, .. } = self.from;
-        let file = File::open(self.path).ok()?;
-        let mut reader = AofReader::at(bytes);
-        let mut chunk = Vec::new();
-        for at in (bytes..self.own.bytes).step_by(SLOT_BYTES as usize) {
-            chunk.resize(SLOT_BYTES.min(self.own.bytes - at) as usize, 0);
-            file.read_exact_at(&mut chunk, at).ok()?;
-            reader.feed(&chunk);
-            while let AofItem::Command(command) = reader.next().ok()? {
+    /// `None`: the segment's digest shows that it was not the record's up to there.
+    fn has_commands(&self) -> Option<bool> {
+        let mut digest = self.from.digest;
+        let mut has_any = false;
+        read_in_order(&[Span { path: self.path.to_owned(), range: self.from.bytes..self.own.bytes }], |_, item| {
+            if let AofItem::Command(command) = item {
                 digest = crc64(digest, command.raw);
-                if command.args.is(0, "select") {
-                    db = std::str::from_utf8(command.args.get(1)?).ok()?.parse().ok()?;
-                } else if !command.args.is(0, "multi") && !command.args.is(0, "exec") {
-                    take(db, command.args);
-                }
+                has_any |= is_change(command.args);
             }
-        }
-        (digest == self.own.trail.digest()).then_some(())
+            Ok(())
+        })
+        .ok()?;
+        (digest == self.own.trail.digest()).then_some(has_any)
     }
+}
+
+fn is_change(args: Args<'_>) -> bool {
+    !["multi", "exec", "select"].iter().any(|name| args.is(0, name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::FileExt;
 
     fn record(count: u64, recent: &[u8]) -> PositionRecord {
         PositionRecord {

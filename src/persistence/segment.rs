@@ -1,6 +1,6 @@
-//! Encodes what one core appends to its segment: the effects of its shard, as commands.
+//! Encodes what one core appends to its segment: windows of effects, as commands.
 //!
-//! Adds what [`Effects`] do not say: `#TS:<seconds>`, at most once a second and if enabled, SELECT, and the ends of a block:
+//! Adds what effects do not say: `#TS:<seconds>`, at most once a second and if enabled, SELECT, and the ends of a block:
 //!
 //! ```text
 //! #TS:1700000000\r\n                 ┐ never inside a block: redis-check-aof --truncate-to-timestamp cuts here
@@ -14,21 +14,66 @@
 //!
 //! Does not write to files: bytes are appended to a buffer of the caller.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::Path;
 
-use kvshard::Effects;
+use kvreplication::encoded::Encoded;
 use kvshard::effects::{EXEC, MULTI, Sink};
+use kvshard::rope::Rope;
 
-use super::recovery::Completion;
-use super::spanning::{Operation, Redundancy, SegmentSeq, annotate};
+use super::legacy::operations::Completion;
+use super::legacy::spanning::{Operation, Redundancy, annotate};
 
 const HEAD: &[u8] = b"#KVSEGMENT:";
 /// The prefix of the line that [`Line::after`] builds.
 pub(crate) const AFTER: &[u8] = b"#KVAFTER:";
 /// Appended to a segment that begins with an [`AFTER`] line, once the core's earlier segments are on disk.
 pub(crate) const SETTLED: &[u8] = b"#KVSETTLED\r\n";
+
+/// The sequence number that the manifest gives a segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SegmentSeq(pub i64);
+
+/// Why annotation lines were refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Damage {
+    /// Not in the form of a line or record.
+    Form,
+    /// A line of a record is missing, or at the wrong place.
+    Sequence,
+    Checksum,
+    /// Commands have no window, and later ones have.
+    Unordered,
+    /// The record was written for another segment.
+    Elsewhere(SegmentSeq),
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Damage::Form => f.write_str("malformed #KV annotation"),
+            Damage::Sequence => f.write_str("a line of a #KV annotation is missing or at the wrong place"),
+            Damage::Unordered => {
+                f.write_str("the commands before this line stand outside #KV[ and #KV], so their order is unknown")
+            }
+            Damage::Checksum => f.write_str("wrong checksum of a #KV annotation"),
+            Damage::Elsewhere(segment) => write!(f, "#KV annotation of the segment with sequence number {}", segment.0),
+        }
+    }
+}
+
+/// Decimal digits without sign or leading zeros.
+pub(super) fn number(digits: &[u8]) -> Option<u64> {
+    if digits.is_empty() || (digits[0] == b'0' && digits.len() > 1) {
+        return None;
+    }
+    digits.iter().try_fold(0u64, |value, digit| {
+        let digit = digit.wrapping_sub(b'0');
+        if digit > 9 { None } else { value.checked_mul(10)?.checked_add(u64::from(digit)) }
+    })
+}
 
 /// The core that a segment belongs to, and the number of cores. A core's segments continue one another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,34 +115,19 @@ impl Line {
     }
 }
 
-/// The lines `#KVAT:<milliseconds since 1970>` of a segment. They let a load keep the cores' segments in step, and so within the memory
-/// that the node had. The loaded data does not depend on them.
-#[derive(Default)]
-pub(crate) struct TimeMarks {
-    /// The time and the segment's length from which the next mark is due.
-    due_ms: i64,
-    due_bytes: u64,
-}
-
-impl TimeMarks {
-    const PREFIX: &str = "#KVAT:";
-    /// The most time and bytes between two marks. Short in tests, so that the simulated node has many.
-    const APART_MS: i64 = if cfg!(test) { 2 } else { 250 };
-    const APART_BYTES: u64 = 256 << 10;
-
-    /// The line to put before the next commands of a segment of `bytes`, if one is due.
-    #[inline]
-    pub(crate) fn next(&mut self, now_ms: i64, bytes: u64) -> Option<String> {
-        (now_ms >= self.due_ms || bytes >= self.due_bytes).then(|| {
-            *self = TimeMarks { due_ms: now_ms + Self::APART_MS, due_bytes: bytes + Self::APART_BYTES };
-            format!("{}{now_ms}\r\n", Self::PREFIX)
+/// Divides a manifest's files into *sets*: the segments that the cores had at one time. Any other file is a set of its own.
+/// `head_of` gives a file's first line and its length. A repair may have emptied a segment.
+pub(crate) fn sets<T>(files: &[T], head_of: impl Fn(&T) -> (Option<Line>, u64)) -> impl Iterator<Item = &[T]> {
+    let mut latest = None;
+    files.chunk_by(move |one, next| {
+        if let (line, 1..) = head_of(one) {
+            latest = line;
+        }
+        latest.is_some_and(|Line { core, cores }| match head_of(next) {
+            (Some(next), _) => next.cores == cores && next.core > core,
+            (None, bytes) => bytes == 0 && core + 1 < cores,
         })
-    }
-
-    /// `None`: the annotation is of another kind.
-    pub(crate) fn parse(annotation: &[u8]) -> Option<i64> {
-        kvshard::number::parse_i64(annotation.strip_prefix(Self::PREFIX.as_bytes())?)
-    }
+    })
 }
 
 /// Writes the text of one segment.
@@ -130,12 +160,8 @@ impl SegmentEncoder {
         self.selected = None;
     }
 
-    /// Appends effects, group by group. `now` is in seconds since 1970.
-    pub(crate) fn effects(&mut self, now: i64, effects: &Effects, out: &mut impl Sink) {
-        if !effects.is_empty() {
-            self.timestamp(now, out.tail());
-            effects.write_log(&mut self.selected, out);
-        }
+    pub(crate) fn commands(&mut self, commands: &Encoded, out: &mut Rope) {
+        commands.write_to(&mut self.selected, out);
     }
 
     /// Appends a part of an operation that the segment has lost in a crash.
@@ -166,9 +192,18 @@ impl SegmentEncoder {
 #[cfg(test)]
 pub(crate) mod testing {
     use super::*;
-    use crate::persistence::spanning::END_MARK;
+    use crate::persistence::legacy::spanning::END_MARK;
+    use kvshard::Effects;
 
     impl SegmentEncoder {
+        /// Appends effects, group by group. `now` is in seconds since 1970.
+        pub(crate) fn effects(&mut self, now: i64, effects: &Effects, out: &mut impl Sink) {
+            if !effects.is_empty() {
+                self.timestamp(now, out.tail());
+                effects.write_log(&mut self.selected, out);
+            }
+        }
+
         /// Appends to the segment `own`, as formats up to 11 did, its part of an operation: its effects as one block, with its record as
         /// an annotation. If the operation has a part in this segment only, the effects are written group by group, without
         /// annotation. If it has none here, nothing is written.
@@ -205,9 +240,10 @@ pub(crate) mod testing {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spanning::{OperationId, SegmentPart};
+    use super::super::legacy::spanning::{OperationId, SegmentPart};
     use super::testing::groups;
     use super::*;
+    use kvshard::Effects;
 
     /// Commands in words; annotations as they are.
     fn words(text: &[u8]) -> Vec<String> {

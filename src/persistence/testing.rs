@@ -1,6 +1,7 @@
 //! Operations to be written and read by the tests of this module.
 
-use super::spanning::{Operation, OperationId, OtherPart, Redundancy, SegmentPart, SegmentSeq, annotate};
+use super::legacy::spanning::{Operation, OperationId, OtherPart, Redundancy, SegmentPart, annotate};
+use super::segment::SegmentSeq;
 use kvshard::Effects;
 
 /// (database, arguments)

@@ -231,8 +231,11 @@ impl<K: Kernel> Runtime<K> {
         let wanted = self.coalescer.wanted(began, clock::thread_cpu_nanos);
         // Clients are waiting for a commit, so do not delay it.
         let host = &self.engine.host;
-        let wanted =
-            if host.core.journal.log.has_parts() || !host.log.is_at_rest() || !self.uncommitted.is_empty() { 1 } else { wanted };
+        let wanted = if host.core.journal.log.has_windows() || !host.log.is_at_rest() || !self.uncommitted.is_empty() {
+            1
+        } else {
+            wanted
+        };
         let mut sleep = || self.ring.submit_and_coalesce(Some(outlook.sleep()), wanted, self.coalescer.within());
         let slept =
             if outlook.allows_stealing() { self.idle.offer(&mut self.engine.host, Purpose::Stealing, sleep) } else { sleep() };
@@ -707,7 +710,7 @@ impl<K: Kernel> Runtime<K> {
     }
 
     /// At shutdown, keeps serving the other cores until all have finished their work in flight. Every acknowledged write is then
-    /// in the logs of all its shards.
+    /// in a log.
     fn end_together(&mut self) -> std::io::Result<()> {
         let node = self.engine.host.core.view.node().clone();
         let until = self.engine.host.core.view.time.nanos() + LAST_MAIL_NANOS;
@@ -717,6 +720,7 @@ impl<K: Kernel> Runtime<K> {
             self.read_last_mail();
             self.transfers.begin(&mut self.ring, &mut self.engine.host.core);
             self.engine.host.post_requests();
+            self.engine.host.deliver();
             self.serve_log(true);
             self.engine.host.post_all();
             self.engine.host.mesh.wake_sleepers();
@@ -753,6 +757,9 @@ impl<K: Kernel> Runtime<K> {
         }
         self.engine.host.post_requests();
         self.engine.read_light_mail();
+        self.engine.host.deliver();
+        let core = &mut self.engine.host.core;
+        core.journal.close_log(&core.view);
         let until = self.engine.host.core.view.time.nanos() + LAST_WRITES_NANOS;
         self.serve_log(true);
         while !self.engine.host.core.journal.log.is_idle(true) && self.engine.host.core.view.time.nanos() < until {

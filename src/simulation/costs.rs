@@ -116,11 +116,11 @@ fn entangled_work_costs_merged_shards_what_it_costs_one_core() {
         for cores in [2, 8] {
             let merged = cost(cores, MergeShards::Yes, request);
             assert_eq!((merged.messages, merged.log_writes), (0, one.log_writes), "{request:?}");
-            assert!(merged.logged_bytes <= one.logged_bytes + (REQUESTS * "#KV{\r\n#KV}99\r\n".len()) as u64, "{request:?}");
+            assert!(merged.logged_bytes <= one.logged_bytes + (REQUESTS * "#KV[999\r\n#KV]\r\n".len()) as u64, "{request:?}");
             assert!(merged.allocations <= one.allocations, "{request:?}");
         }
         let split = cost(8, MergeShards::No, request);
-        assert!(split.messages > 0 && split.log_writes > one.log_writes, "{request:?}");
+        assert!(split.messages > 0 && split.log_writes <= one.log_writes, "{request:?}");
     }
 }
 

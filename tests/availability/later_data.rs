@@ -173,7 +173,7 @@ fn files_move(from: Program, to: Program, later: Later) {
         source.info("aof_rewrite_in_progress") == "0" && source.info("aof_rewrite_scheduled") == "0"
     });
     write_newer(&source, later, "logged:");
-    let copy = copied(source.dir.path());
+    let copy = if matches!(to, Program::Kvcore { .. }) { copied } else { crate::harness::merged }(source.dir.path());
     check_holds(&on_files(to, copy.path(), &[&appending, options(to)].concat()), &source);
 }
 

@@ -55,7 +55,7 @@ fn moves_between_cores_reach_older_replicas_and_the_log() {
 
     check_same(&primary, &replicas.each_ref());
     ok(&mut client, "CONFIG SET appendfsync always");
-    let copy = harness::copied(primary.dir.path());
+    let copy = harness::merged(primary.dir.path());
     for reader in [REDIS, ONE] {
         let server = Server::following(reader, &["--appendonly", "yes", "--dir", &copy.path().to_string_lossy()]);
         assert_eq!(server.digest(), primary.digest(), "{reader:?}");

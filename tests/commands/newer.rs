@@ -65,7 +65,7 @@ fn older_servers_understand_what_newer_commands_have_done() {
         check_same(&primary, &replicas.each_ref());
         let digest = primary.digest();
         assert_eq!(client.run("CONFIG SET appendfsync always"), Value::ok());
-        let dir = harness::copied(primary.dir.path());
+        let dir = harness::merged(primary.dir.path());
         let dir = dir.path().to_string_lossy().into_owned();
         for reader in [REDIS, ONE] {
             let server = Server::start(reader, &[FOLLOWING, &["--appendonly", "yes", "--dir", &dir]].concat());
@@ -385,7 +385,7 @@ fn a_large_stream_is_saved_as_it_was_while_it_changes() {
         check(&mut client, &[("XDEL s 110000", ":1"), ("XACK s g 115007 115300", ":2"), ("XTRIM s MAXLEN 20000", ":99999")]);
         check(&mut client, &[("XADD s 120001 n x", r#""120001-0""#), ("XLEN s", ":20001")]);
         wait_for_rewrite(&server);
-        let dir = harness::copied(server.dir.path());
+        let dir = harness::merged(server.dir.path());
         let reader = Server::following(REDIS, &["--appendonly", "yes", "--dir", &dir.path().to_string_lossy()]);
         assert_eq!(reader.digest(), server.digest());
         let mut other = reader.client();

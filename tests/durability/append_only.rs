@@ -26,7 +26,7 @@ fn check_loads(server: &Server, policy: &str) {
         // Gives the last writes time to reach the files.
         std::thread::sleep(Duration::from_millis(100));
     }
-    let copy = copied(server.dir.path());
+    let copy = harness::merged(server.dir.path());
     let redis = Server::redis(&options(copy.path(), policy));
     assert_eq!(redis.digest(), expected, "in redis-server; the files are those of\n{}", server.log());
     drop(redis);
@@ -69,6 +69,7 @@ fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
         }
         let digest = server.digest();
         drop(server);
+        assert!(harness::merge_aof(folder.path()).0);
         assert_eq!(Server::redis(&options).digest(), digest);
     }
 }
@@ -96,14 +97,7 @@ fn a_large_value_that_moves_to_another_core_is_not_logged_again() {
         assert!(added < 2000, "way {way} has logged {added} bytes");
     }
     assert_eq!([&there, &here].map(|key| client.command(&["SCARD", key]).integer()), [50_001, 50_002]);
-    (0..36).for_each(|_| {
-        [(&here, &there), (&there, &here)].iter().for_each(|(from, to)| ok(&mut client, &format!("RENAME {from} {to}")))
-    });
-    assert!(files.read_dir().expect("a directory").count() < 140, "the files are not limited");
-    // So many files start a rewrite, which would delete them while they are copied.
-    crate::harness::wait_until("no rewrite runs", || {
-        ["aof_rewrite_scheduled", "aof_rewrite_in_progress"].iter().all(|field| server.info_number(field) == 0)
-    });
+    assert_eq!(files.read_dir().expect("a directory").count(), 4, "a base, two segments and the manifest");
     check_loads(&server, "always");
 }
 
@@ -263,7 +257,7 @@ fn a_clean_end_loses_nothing() {
     let mut client = again.client();
     wait_until("it is written", || client.run("INFO persistence").text().contains("aof_buffer_length:0\r\n"));
     std::thread::sleep(Duration::from_millis(50));
-    let copy = copied(&path);
+    let copy = harness::merged(&path);
     let redis = Server::redis(&options(copy.path(), "no"));
     assert_eq!(redis.digest(), again.digest());
 }
@@ -281,6 +275,7 @@ fn servers_can_take_turns_in_one_directory() {
     for runs in [with_redis, ["no", "yes", "no", "no"].map(|ports| (two, cluster(ports)))] {
         let folder = tempfile::tempdir().expect("a temporary directory");
         for (round, (program, extra)) in (1..).zip(runs) {
+            assert!(program != Program::Redis || harness::merge_aof(folder.path()).0);
             let server = Server::start(program, &[options(folder.path(), "always"), extra].concat());
             let mut client = server.client();
             wait_until("it serves", || !client.run("GET a").is_error());
@@ -543,10 +538,7 @@ fn a_directory_without_permission_keeps_what_there_is() {
         };
         assert!(!rewritten(&mut client), "{}", server.log());
         assert_eq!(client.run("INCR a"), Value::Integer(2));
-        let flushed = client.run("FLUSHALL");
-        // With one segment FLUSHALL is logged like any other command; with several it begins new segments.
-        let refusal = "MISCONF Errors writing to the AOF file: ";
-        assert!(if cores == 1 { flushed == Value::ok() } else { flushed.text().starts_with(refusal) }, "{flushed}");
+        ok(&mut client, "FLUSHALL");
         assert_eq!(client.run("SET e 5"), Value::ok());
         check_loads(&server, "always");
         permit(&files, 0o700);
@@ -709,25 +701,6 @@ fn together(client: &mut Client, writer: usize, round: u64) -> u64 {
     let values: Vec<u64> = values.iter().map(number).collect();
     assert!(values.iter().all(|value| *value == values[0]), "round {round}: torn: writer {writer} left {values:?}");
     values[0]
-}
-
-/// A segment's header must not be cut off with its torn first write. A process can die between the writes of two cores, which is no
-/// reason to refuse a start.
-#[test]
-fn a_transaction_goes_with_any_of_its_blocks() {
-    for (seq, bytes, loads_truncated) in [1, 2].into_iter().flat_map(|seq| [(seq, 3, "yes"), (seq, 20, "yes"), (seq, 0, "no")]) {
-        let mut server =
-            Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always", "--aof-load-truncated", loads_truncated]);
-        assert_eq!(server.client().run("MSETNX a 1 b 1 c 1 d 1").integer(), 1);
-        server.kill();
-        let path = server.dir.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof"));
-        let whole = std::fs::read_to_string(&path).expect("a segment");
-        let header = format!("#KVSEGMENT:{seq}/2\r\n");
-        std::fs::write(&path, &whole[..header.len() + bytes]).expect("written");
-        server.start_again();
-        assert_eq!(server.client().run("EXISTS a b c d").integer(), 0, "{}", server.log());
-        assert_eq!(std::fs::read_to_string(&path).expect("a segment"), header);
-    }
 }
 
 #[test]

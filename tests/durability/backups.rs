@@ -246,7 +246,7 @@ fn a_missing_or_incomplete_backup_ends_the_start() {
     begin(&mut client);
     ok(&mut client, "MSET a 1 b 2 c 3 d 4");
     let copy = seal(&mut client);
-    let segment = copy.path().join("appendonlydir/appendonly.aof.2.incr.aof");
+    let segment = copy.path().join("appendonlydir/appendonly.aof.1.incr.aof");
     let fails = |preload: &str, expected: &str| {
         let (code, log) = Server::kvcore_to_its_end(copy.path(), 2, &["--preload-file", preload]);
         assert!(code == Some(1) && log.contains(expected), "{log}");
@@ -254,11 +254,10 @@ fn a_missing_or_incomplete_backup_ends_the_start() {
     fails("rdb:none.rdb", "which is no file");
     fails("dump.rdb", "must be aof:PATH or rdb:PATH");
     let whole = fs::read(&segment).expect("a segment");
-    for (bytes, expected) in [([&whole[..], b"*2\r\n"].concat(), "ends unexpectedly"), (whole[..16].to_vec(), "are incomplete")] {
-        fs::write(&segment, &bytes).expect("written");
-        fails(&preload_of(&copy), expected);
-        assert_eq!(fs::read(&segment).expect("a segment"), bytes);
-    }
+    let torn = [&whole[..], b"*2\r\n"].concat();
+    fs::write(&segment, &torn).expect("written");
+    fails(&preload_of(&copy), "ends unexpectedly");
+    assert_eq!(fs::read(&segment).expect("a segment"), torn);
     fs::remove_file(&segment).expect("removed");
     fails(&preload_of(&copy), "is missing");
 }

@@ -281,6 +281,12 @@ fn the_leader_of_format_13_opens() {
 }
 
 #[test]
+fn the_windows_of_format_14_open() {
+    check_content("format-14", "no");
+    check_content("format-14", "yes");
+}
+
+#[test]
 fn users_of_format_11_have_their_roles() {
     let directory = copy_of("format-11/acl");
     let server = Server::kvcore(2, &["--aclfile", &directory.path().join("users.acl").to_string_lossy()]);

@@ -9,26 +9,24 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const SAVE_POINTS: [&str; 2] = ["--save", "3600 1"];
 
 #[test]
-fn flushes_do_not_pile_up_segments() {
-    const CORES: usize = 3;
-    let mut server = Server::kvcore(CORES, &["--appendonly", "yes", "--appendfsync", "always"]);
+fn flushes_begin_no_segments() {
+    let mut server = Server::kvcore(3, &["--appendonly", "yes", "--appendfsync", "always"]);
     let mut client = server.client();
+    let before = names(&server.dir.path().join("appendonlydir"));
     ok(&mut client, "SET kept 1");
     ok(&mut client, "SELECT 1");
-    for _ in 0..20 {
-        let pipeline = Vec::from_iter(["SET page text", "FLUSHDB"].repeat(10).into_iter().map(words));
-        assert!(client.pipeline(&pipeline).iter().all(|reply| *reply == Value::ok()));
-        let manifest = fs::read_to_string(server.dir.path().join("appendonlydir/appendonly.aof.manifest")).expect("a manifest");
-        assert!(manifest.matches("type i").count() <= 70 * CORES, "{manifest}");
-        ok(&mut client, "SAVE");
-    }
+    let script = r#"EVAL "redis.call('incr', KEYS[1]) return redis.call('flushdb')" 1 generation"#;
+    let pipeline =
+        Vec::from_iter(["SET page text", "SWAPDB 1 2", "SWAPDB 2 1", "FLUSHDB", script].repeat(50).into_iter().map(words));
+    assert!(client.pipeline(&pipeline).iter().all(|reply| *reply == Value::ok()));
+    assert_eq!(names(&server.dir.path().join("appendonlydir")), before);
     server.kill();
     server.start_again();
     assert_eq!(server.client().run("INFO keyspace").text().matches("keys=1,").count(), 1);
 }
 
 #[test]
-fn a_replica_rewrites_amid_a_burst_of_flushes() {
+fn a_replica_logs_a_burst_of_flushes() {
     let primary = Server::following(ONE, &[]);
     let mut replica = Server::following(TWO, &["--appendonly", "yes"]);
     replica.follow(primary.port);
@@ -37,7 +35,7 @@ fn a_replica_rewrites_amid_a_burst_of_flushes() {
     let pipeline = Vec::from_iter(["FLUSHDB", "SET page text"].repeat(150).into_iter().map(words));
     assert!(primary.client().pipeline(&pipeline).iter().all(|reply| *reply == Value::ok()));
     caught_up(&primary, &[&replica]);
-    assert!(replica.info_number("aof_rewrites") > 2);
+    assert_eq!(replica.info_number("aof_rewrites"), 1);
     replica.kill();
     replica.start_again();
     replica.follow(primary.port);

@@ -58,75 +58,9 @@ fn append_again(server: &Server) {
     wait_until("a new base is whole", || manifest() != before && !is_rewriting());
 }
 
-/// Two cores' files of one run, and a directory with them.
+/// Two cores' files of one run.
 fn files(server: &Server) -> [std::path::PathBuf; 2] {
     [1, 2].map(|seq| server.dir.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof")))
-}
-
-/// Regression: after a crash LMOVE was completed by popping an element from the source. Its file had lost the element that was
-/// moved, so an older one was removed.
-#[test]
-fn an_operation_is_not_completed_on_what_it_has_not_seen() {
-    let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
-    let mut client = server.client();
-    wait_until("other clients to leave", || client.info("clients", "connected_clients") == "1");
-    let own = usize::from(client.info("cores", "core0").contains("connections=0,"));
-    let (source, target) = (key_of(1 - own, 2, "source"), key_of(own, 2, "target"));
-    client.run(&format!("RPUSH {source} old"));
-    let file = &files(&server)[1 - own];
-    let kept = std::fs::metadata(file).expect("the file").len();
-    client.run(&format!("LPUSH {source} new"));
-    assert_eq!(client.run(&format!("LMOVE {source} {target} LEFT LEFT")), Value::bulk("new"));
-    assert_eq!(client.run(&format!("LLEN {source}")), Value::Integer(1));
-    let seen = std::fs::read(file).expect("the file");
-    let after_push = seen.windows(4).rposition(|bytes| bytes == b"#KV{").expect("a place") as u64;
-    // (bytes that the source's file has kept, what is there then)
-    for (kept, in_source, in_target) in
-        [(kept, vec!["old"], vec![]), (after_push, vec!["new", "old"], vec![]), (seen.len() as u64, vec!["old"], vec!["new"])]
-    {
-        let copy = copied(server.dir.path());
-        let lost = copy.path().join("appendonlydir").join(file.file_name().expect("a name"));
-        std::fs::File::options().write(true).open(lost).and_then(|file| file.set_len(kept)).expect("cut");
-        for _again in 0..2 {
-            let after = Server::kvcore(2, &["--appendonly", "yes", "--dir", copy.path().to_str().expect("a path in UTF-8")]);
-            let elements =
-                |key: &str| after.client().run(&format!("LRANGE {key} 0 -1")).items().iter().map(Value::text).collect::<Vec<_>>();
-            assert_eq!((elements(&source), elements(&target)), (owned(&in_source), owned(&in_target)), "{}", after.log());
-        }
-    }
-}
-
-fn owned(words: &[&str]) -> Vec<String> {
-    words.iter().map(|&word| word.to_owned()).collect()
-}
-
-/// Regression: FLUSHALL is in the first core's file only. If a crash took it from there, but later writes of another core were on
-/// disk, the flushed data stood beside these writes.
-#[test]
-fn a_flush_is_there_before_what_came_after_it() {
-    let server = Server::kvcore(2, &["--appendonly", "yes", "--appendfsync", "always"]);
-    let mut client = server.client();
-    let (first, second) = (key_of(0, 2, "first"), key_of(1, 2, "second"));
-    client.run(&format!("MSET {first} 1 {second} 1"));
-    ok(&mut client, "FLUSHALL");
-    ok(&mut client, &format!("SET {second} 2"));
-    let cut = |seq: u32, len: u64| {
-        let copy = copied(server.dir.path());
-        let path = copy.path().join(format!("appendonlydir/appendonly.aof.{seq}.incr.aof"));
-        std::fs::File::options().write(true).open(path).and_then(|file| file.set_len(len)).expect("cut");
-        copy
-    };
-    let before = [Value::bulk("1"), Value::bulk("1")];
-    let behind = [Value::Null, Value::bulk("2")];
-    let cases =
-        [("FLUSHALL", cut(3, 16), &before), ("FLUSHALL, half", cut(3, 60), &before), ("a part of MSET", cut(2, 16), &behind)];
-    for (what, copy, expected) in cases {
-        for _again in 0..2 {
-            let after = Server::kvcore(2, &["--appendonly", "yes", "--dir", copy.path().to_str().expect("a path in UTF-8")]);
-            let values = after.client().run(&format!("MGET {first} {second}"));
-            assert_eq!(values.items(), expected, "{what} was lost:\n{}", after.log());
-        }
-    }
 }
 
 /// Regression: a FLUSHALL whose name does not stand in the script that the client sends (but in a function's library, or in the script's arguments) went to each
@@ -177,6 +111,16 @@ fn with_one_that_cannot_write(policy: &str) -> (Server, String, String) {
     (server, first, second)
 }
 
+/// Like [`with_one_that_cannot_write`], but neither core can once files are limited to [`PADDING`]. Either may log a pipeline.
+fn with_none_that_can_write() -> (Server, String, String) {
+    let (server, first, second) = with_one_that_cannot_write("always");
+    ok(&mut server.client(), &format!("SET {{{second}}}:padding {}", "x".repeat(PADDING)));
+    assert!(std::fs::metadata(&files(&server)[1]).expect("the file").len() > PADDING as u64);
+    (server, first, second)
+}
+
+const PADDING: usize = 200_000;
+
 fn value_after_a_kill(mut server: Server, key: &str) -> Value {
     server.kill();
     let copy = copied(server.dir.path());
@@ -207,13 +151,13 @@ fn the_disk_is_well_when_every_core_can_write() {
     assert_eq!(value_after_a_kill(server, &first).text(), last.to_string());
 }
 
-/// Sends a pipeline while the first core's disk refuses and the second core is busy. Each command comes with its reply.
+/// Sends a pipeline while the disk refuses and the second core is busy. Each command comes with its reply.
 /// `written_by`: the position of the one that writes to the first core.
 fn is_acknowledged_only_once_on_disk(pipeline: &[(&str, Value)], written_by: usize) {
-    let (server, first, second) = with_one_that_cannot_write("always");
+    let (server, first, second) = with_none_that_can_write();
     let (mut client, with_keys) = (server.client(), |line: &str| line.replace("first", &first).replace("second", &second));
     let busy = Busy::second_core(&server, 6);
-    limit_files(&server, &std::fs::metadata(&files(&server)[0]).expect("the file").len().to_string());
+    limit_files(&server, &PADDING.to_string());
     client.send_raw(&pipeline.iter().flat_map(|(line, _)| encode(&words(&with_keys(line)))).collect::<Vec<_>>());
     wait_until("the disk has refused", || server.log().contains("Error writing to the AOF file"));
     assert_eq!(server.client().run(&format!("GET {second}")), Value::Null, "reads go on");
@@ -329,12 +273,12 @@ fn subscribers_and_replicas_hear_only_of_what_is_on_disk() {
 /// stream waits for the disk, and the node can be failed over.
 #[test]
 fn a_refusing_disk_stops_neither_the_stream_nor_info() {
-    let (server, first, second) = with_one_that_cannot_write("always");
+    let (server, first, second) = with_none_that_can_write();
     let replica = Server::following(ONE, &[]);
     replica.follow(server.port);
     replica.linked();
     let (mut client, mut reader) = (server.client(), replica.client());
-    limit_files(&server, &std::fs::metadata(&files(&server)[0]).expect("the file").len().to_string());
+    limit_files(&server, &PADDING.to_string());
     client.send_raw(&encode(&["MSET", &first, "new", &second, "new"]));
     wait_until("the replica has it", || reader.run(&format!("GET {first}")) == Value::bulk("new"));
     assert_eq!(server.info("connected_slaves"), "1");

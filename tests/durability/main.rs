@@ -22,3 +22,4 @@ mod saving_faults;
 mod tiering;
 mod tiering_limits;
 mod waits;
+mod windows;

@@ -86,28 +86,44 @@ fn a_block_that_is_removed_from_one_file_only_is_refused() {
     assert_eq!(server.client().run("MGET a b d").items(), [Value::bulk("later"), Value::bulk("later"), Value::Null]);
 }
 
+/// The files with commands.
+fn written(server: &Server) -> Vec<PathBuf> {
+    files(server, ".incr.").into_iter().filter(|path| std::fs::read_to_string(path).unwrap().contains("#KV[")).collect()
+}
+
 #[test]
-fn a_part_that_is_removed_with_its_lines_takes_no_later_write_with_it() {
-    let mut server = Server::kvcore(2, &[&APPENDS[..], &SPLIT].concat());
-    let mut client = server.client();
-    let [first, second] = [0, 1].map(|core| key_of(core, 2, "key"));
-    ok(&mut client, &format!("MSET {first} old {second} old"));
-    assert_eq!(client.run(&format!("DEL {first} {second}")), Value::Integer(2));
-    ok(&mut client, &format!("MSET {{{first}}}later 1 {{{second}}}later 1"));
-    shut_down(&mut server);
-    let part = ["#KV{\r\n", &text_of(&format!("DEL {second}")), "#KV}2/2\r\n"].concat();
-    edit(&files(&server, ".incr.")[1], |text| text.replace(&part, ""));
-    server.start_again();
-    assert_eq!(server.client().run(&format!("MGET {first} {second}")).items(), [Value::Null, Value::bulk("old")]);
-    assert_eq!(server.client().run("DBSIZE"), Value::Integer(3));
+fn a_window_that_is_removed_with_its_lines_takes_no_later_write_with_it() {
+    for is_killed in [false, true] {
+        let mut server = Server::kvcore(3, &[&APPENDS[..], &SPLIT].concat());
+        let mut client = server.client();
+        let [first, second] = [0, 1].map(|core| key_of(core, 3, "key"));
+        ok(&mut client, &format!("MSET {first} old {second} old"));
+        let mistake = format!("DEL {first} {second}");
+        assert_eq!(client.run(&mistake), Value::Integer(2));
+        ok(&mut client, &format!("SET {} 1", key_of(2, 3, "later")));
+        if is_killed {
+            server.kill();
+            server.start_again();
+        }
+        shut_down(&mut server);
+        for path in written(&server) {
+            edit(&path, |text| match text.split_once(&(text_of(&mistake) + "#KV]\r\n")) {
+                Some((before, behind)) => [&before[..before.rfind("#KV[").unwrap()], behind].concat(),
+                None => text,
+            });
+        }
+        server.start_again();
+        assert_eq!(server.client().run(&format!("MGET {first} {second}")).items(), [Value::bulk("old"), Value::bulk("old")]);
+        assert_eq!(server.client().run("DBSIZE"), Value::Integer(3));
+    }
 }
 
 #[test]
 fn the_remedy_that_a_start_names_repairs_the_files_and_keeps_what_it_cuts() {
     let damages: [fn(String) -> String; 6] = [
         |text| text[..text.len() - 3].to_owned(),
-        |text| text.replacen("*4\r\n", "?4\r\n", 1),
-        |text| text.replacen("#KV}1/", "#KV}f1/", 1),
+        |text| text.replacen("*2\r\n", "?2\r\n", 1),
+        |text| text.replacen("#KV[", "#KV[f", 1),
         |text| text + "#TS:17",
         |text| text + "*0\r\n",
         |text| text.replacen("#KVSEGMENT", "?KVSEGMENT", 1),
@@ -118,8 +134,7 @@ fn the_remedy_that_a_start_names_repairs_the_files_and_keeps_what_it_cuts() {
         ok(&mut client, &format!("MSET {}", keys.iter().map(|key| format!("{key} 1")).collect::<Vec<_>>().join(" ")));
         (0..cores).for_each(|core| drop(client.run(&format!("HSET {} filename 1", key_of(core, cores, "file")))));
         shut_down(&mut server);
-        let damaged = &files(&server, ".incr.")[..cores / 2];
-        damaged.iter().for_each(|path| edit(path, damage));
+        written(&server).iter().take(cores / 2).for_each(|path| edit(path, damage));
         let before: Vec<(Vec<u8>, PathBuf)> =
             files(&server, ".incr.").into_iter().map(|path| (std::fs::read(&path).unwrap(), path)).collect();
         let (code, log) = Server::kvcore_to_its_end(server.dir.path(), cores, &STRICT);
@@ -137,16 +152,16 @@ fn the_remedy_that_a_start_names_repairs_the_files_and_keeps_what_it_cuts() {
     }
 }
 
-/// Regression: a segment with a successor counted as edited when the tool had cut it, so half of a transaction stayed.
 #[test]
-fn the_tool_cuts_a_whole_transaction_also_from_earlier_segments() {
+fn the_tool_cuts_the_later_sets_too() {
     let mut server = Server::kvcore(2, &[&STRICT[..], &SPLIT].concat());
     let keys = [0, 1].map(|core| key_of(core, 2, "key")).join(" ");
     ok(&mut server.client(), &format!("MSET {} 1", keys.replace(' ', " 1 ")));
-    server.switch_layout();
+    shut_down(&mut server);
+    server.start_again();
     ok(&mut server.client(), "SET later 1");
     shut_down(&mut server);
-    edit(&files(&server, ".incr.")[0], |text| text.replacen("#KV}1/", "#KV}f1/", 1));
+    edit(&written(&server)[0], |text| text.replacen("#KV[", "#KV[f", 1));
     check_aof(&server, &["--fix", MANIFEST]);
     server.start_again();
     assert_eq!(server.client().run(&format!("EXISTS {keys} later")), Value::Integer(0), "{}", server.log());
@@ -172,16 +187,16 @@ fn a_segment_is_repaired_by_itself_and_a_start_keeps_what_it_cuts() {
         let key = key_of(0, 2, "key");
         (0..2).for_each(|_| drop(server.client().run(&format!("HINCRBY {key} filename 1"))));
         shut_down(&mut server);
-        let segment = files(&server, ".incr.").remove(0);
-        edit(&segment, |text| text[..text.len() - 3].to_owned());
+        let is_last = |path: &PathBuf| std::fs::read_to_string(path).unwrap().contains("#KV[2");
+        let segment = written(&server).into_iter().find(is_last).unwrap();
+        edit(&segment, |text| text[..text.rfind("#KV]").unwrap() - 3].to_owned());
         let printed = if uses_tool { check_aof(&server, &["--fix", segment.to_str().unwrap()]) } else { String::new() };
         server.start_again();
         assert_eq!(server.client().run(&format!("HGET {key} filename")), Value::bulk("1"));
         let printed = printed + &server.log();
         let kept = files(&server, ".cut-");
         assert!(kept.iter().all(|path| printed.contains(path.file_name().unwrap().to_str().unwrap())), "{printed}");
-        let part = format!("#KV{{\r\n{}", text_of(&format!("HINCRBY {key} filename 1")));
-        assert!(kept.iter().any(|path| std::fs::read_to_string(path).unwrap().starts_with(&part)), "{kept:?}");
+        assert!(kept.iter().any(|path| std::fs::read_to_string(path).unwrap().contains("HINCRBY")), "{kept:?}");
     }
 }
 

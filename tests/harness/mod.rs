@@ -36,7 +36,7 @@ pub(crate) use exceptions::Exceptions;
 pub(crate) use ports::{free_port, free_ports};
 pub(crate) use proxy::Proxy;
 pub(crate) use random::Random;
-pub(crate) use server::{EAGER_TIER, Later, Program, Server, copied, kvcore_path, make_directory, names};
+pub(crate) use server::{EAGER_TIER, Later, Program, Server, copied, kvcore_path, make_directory, merge_aof, merged, names};
 pub(crate) use small_disk::SmallDisk;
 pub(crate) use value::Value;
 

@@ -89,6 +89,21 @@ pub(crate) fn copied(dir: &Path) -> tempfile::TempDir {
     copy
 }
 
+/// Runs `kvcore --merge-aof` in a server's directory. Returns whether that succeeds, and what it prints.
+pub(crate) fn merge_aof(dir: &Path) -> (bool, String) {
+    let mut tool = Command::new(kvcore_path());
+    let output = tool.args(["--merge-aof", "appendonlydir/appendonly.aof.manifest"]).current_dir(dir).output().expect("it runs");
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+/// Like [`copied`], in the form that redis-server loads.
+pub(crate) fn merged(dir: &Path) -> tempfile::TempDir {
+    let copy = copied(dir);
+    let (succeeds, printed) = merge_aof(copy.path());
+    assert!(succeeds, "{printed}");
+    copy
+}
+
 #[derive(Clone, Copy, Default)]
 struct Start<'a> {
     /// The server counts as started while it loads.

@@ -1,4 +1,4 @@
-//! The effects of commands (as commands again), encoded for the replication stream. [`merge`](crate::merge) puts them in order.
+//! The effects of commands (as commands again), encoded for the log and the replication stream. [`merge`](crate::merge) puts them in order.
 
 use kvheap::Account;
 use kvshard::Args;
@@ -53,7 +53,7 @@ impl Encoded {
 
     /// Like [`Encoded::of`], for the effects of one shard.
     pub fn groups(effects: &Effects) -> Option<Encoded> {
-        Encoded::of(effects.for_replicas().iter(), effects.logged_len())
+        Encoded::of(effects.iter(), effects.logged_len())
     }
 
     /// A single command.

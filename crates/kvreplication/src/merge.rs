@@ -1,4 +1,4 @@
-//! Merges the effects of several shards into the one order of the stream.
+//! Merges the effects of several shards into the one order of the log and the stream.
 //!
 //! Shards run their work side by side, and work that waits is overtaken by work on other keys. So each run of effects carries the
 //! [`Rank`] that its work got when it was posted, and the stream has the runs by rank: a pipeline's commands stand as they were sent.
@@ -20,7 +20,7 @@
 use crate::encoded::Encoded;
 use ahash::AHashMap;
 use kvshard::ShardId;
-use kvshard::effects::{Effect, Effects, KeyFinder};
+use kvshard::effects::{Effect, Effects, Hidden, KeyFinder};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
@@ -83,6 +83,21 @@ pub struct RankedEffects {
     pub runs: Vec<EffectRun>,
 }
 
+impl RankedEffects {
+    fn without(&self, is_hidden: impl Fn(Hidden) -> bool) -> RankedEffects {
+        let mut hidden = self.effects.hidden();
+        let mut runs = self.runs.clone();
+        let mut start = 0;
+        let mut shown = 0;
+        for run in &mut runs {
+            shown += hidden.by_ref().take(run.end - start).filter(|hidden| !is_hidden(*hidden)).count();
+            start = std::mem::replace(&mut run.end, shown);
+        }
+        let effects = self.effects.without(is_hidden).unwrap_or_else(|| self.effects.copy(Hidden::default()));
+        RankedEffects { core: self.core, effects, runs }
+    }
+}
+
 /// A group of effects, or a fragment.
 struct Unit {
     rank: Rank,
@@ -105,6 +120,18 @@ impl Unit {
 
     fn has_transaction_of(&self, other: &Unit) -> bool {
         self.is_part() && other.is_part() && (self.rank.post, self.rank.txn) == (other.rank.post, other.rank.txn)
+    }
+}
+
+/// Like [`merge`], for a reader that does not get some effects.
+pub fn merge_without(all: &[RankedEffects], is_hidden: impl Fn(Hidden) -> bool + Copy) -> Vec<Encoded> {
+    let hidden = || all.iter().flat_map(|ranked| ranked.effects.hidden());
+    if hidden().all(is_hidden) {
+        Vec::new()
+    } else if hidden().any(is_hidden) {
+        merge(&Vec::from_iter(all.iter().map(|ranked| ranked.without(is_hidden))))
+    } else {
+        merge(all)
     }
 }
 

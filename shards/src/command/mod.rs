@@ -13,5 +13,5 @@ pub use legacy::LegacyRange;
 pub use linking::Linking;
 pub use spec::{
     AclCategory, Arg, ArgFlags, ArgKind, Channels, Command, Databases, Divide, DynamicKeys, FieldsetUse, Flags, Group, KeyExists,
-    Merge, PerKey, Revision, Route, Spec, Split, SplitKeys, Tailing, key_uses, listed_keys, used_keys,
+    Merge, PerKey, Revision, Route, Spec, Tailing, key_uses, listed_keys, used_keys,
 };

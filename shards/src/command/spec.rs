@@ -48,8 +48,8 @@ pub struct Spec {
     pub databases: Databases,
     /// Set if the command treats each key independently, so that each shard can run it on its own keys.
     pub fragments: Option<PerKey>,
-    /// How the command's effect is divided when its keys are on several shards.
-    pub split: Split,
+    /// Expresses the command's effect on each of its keys as other commands, for the [journal](crate::keyspace::journal) of one key.
+    pub divide: Option<fn(&mut dyn Divide, Args<'_>)>,
     /// Whether the command is a blind write: a key's new value depends neither on other keys nor on the old value. The write may
     /// then survive a crash even if earlier writes are lost.
     pub blind: bool,
@@ -143,7 +143,7 @@ impl Spec {
         spans_databases: false,
         databases: Databases::Selected,
         fragments: None,
-        split: Split::Values,
+        divide: None,
         blind: false,
         ignores_values: false,
         inspects_old_value: false,
@@ -348,38 +348,13 @@ impl PerKey {
     }
 }
 
-/// How an effect with keys of several shards becomes effects of one shard each.
-#[derive(Clone, Copy)]
-pub enum Split {
-    /// The whole new value of each changed key is written.
-    Values,
-    /// As `Values`. The new value is the one that the first key had, so it may be large however short the command is.
-    Moves,
-    /// Each shard gets the command `name` with its own keys, each followed by its `step - 1` arguments. These groups make up all
-    /// arguments after the command's name.
-    PerKey { name: &'static [u8], step: usize, keys: SplitKeys },
-    /// The function expresses the command's effect on each key as other commands.
-    By(fn(&mut dyn Divide, Args<'_>)),
-}
-
-/// What a function of [`Split::By`] can use. It is a trait because this file stands below [`split`](crate::split), which
-/// implements it.
+/// What a function of [`Spec::divide`] can use. It is a trait because this file stands below the journals, which implement it.
 pub trait Divide {
-    /// Whether the command has changed this key of its database.
-    fn has_changed(&self, name: &[u8]) -> bool;
-
     /// The present value of a key in the command's database.
     fn held(&self, name: &[u8]) -> Option<Value<'_>>;
 
     /// Adds a command whose only key is its first argument.
     fn push(&mut self, args: &[&[u8]]);
-}
-
-/// Which keys an effect is divided for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SplitKeys {
-    All,
-    Changed,
 }
 
 /// How the replies of several shards become one.

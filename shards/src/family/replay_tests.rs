@@ -1,7 +1,6 @@
 //! Effects reproduce the data: random commands on one shard, replayed from their effects alone.
 
 use super::testing::Session;
-use crate::ShardId;
 use crate::codec::commands::write_value;
 use crate::effects::Effects;
 use crate::keyspace::expire::CycleBudget;
@@ -374,16 +373,13 @@ fn a_shard_is_reproduced_by_its_effects() {
     }
 }
 
-/// Regression: splitting effects sorted the recorded keys, so that changes were signalled to watching and blocked clients in the
-/// order of the keys' names.
+/// Watching and blocked clients are signalled in this order.
 #[test]
 fn changed_keys_come_in_the_order_of_the_changes() {
     let mut session = session(3);
-    let mut parts: Vec<Effects> = (0..3).map(|_| Effects::default()).collect();
     session.shard.begin_recording();
     for (line, want) in [("MSET b 1 a 2 b 3 c 4", "+OK"), ("DEL c b", ":2"), ("MSET 0 1 a 1", "+OK")] {
         session.check(&[(line, want)]);
-        session.shard.split_effects(&mut parts);
     }
     let changed = session.shard.end_recording();
     let names: Vec<&[u8]> = changed.iter().map(|change| &*change.key).collect();
@@ -402,71 +398,5 @@ fn a_granted_key_that_had_expired_at_watch_breaks_it_if_it_is_written_meanwhile(
         scratch.check(lines);
         scratch.shard.end_recording().iter().for_each(|change| owner.shard.changed_elsewhere(change));
         assert_eq!(owner.shard.watch.is_dirty(client), breaks, "{lines:?}");
-    }
-}
-
-/// Regression: a key changed by two successive commands was recorded only once, and the second change was lost.
-#[test]
-fn a_key_changed_again_by_the_next_command_is_written_again() {
-    let mut original = session(3);
-    let mut copies: Vec<Session> = (0..3).map(|_| session(3)).collect();
-    copies.iter_mut().for_each(|copy| copy.shard.effects.enabled = false);
-    let mut parts: Vec<Effects> = (0..3).map(|_| Effects::default()).collect();
-    original.shard.begin_recording();
-    for (line, want) in [
-        ("MSET a 1 b 22 c 333 d 4444", "+OK"),
-        ("SETBIT dest 276 1", ":0"),
-        ("BITOP OR dest a b c d", ":4"),
-        ("BITOP NOT dest dest", ":4"),
-    ] {
-        original.check(&[(line, want)]);
-        original.shard.split_effects(&mut parts);
-    }
-    parts.iter().zip(&mut copies).for_each(|(part, copy)| replay(part, copy));
-    assert_eq!(contents(&[&original]), contents(&copies.iter().collect::<Vec<_>>()));
-}
-
-#[test]
-fn shards_are_reproduced_by_effects_split_among_them() {
-    const SHARDS: u16 = 3;
-    for seed in 10..14 {
-        let mut original = session(SHARDS);
-        let mut copies: Vec<Session> = (0..SHARDS).map(|_| session(SHARDS)).collect();
-        copies.iter_mut().for_each(|copy| copy.shard.effects.enabled = false);
-        let mut parts: Vec<Effects> = (0..SHARDS).map(|_| Effects::default()).collect();
-        original.shard.begin_recording();
-        run_random(seed, 1500, false, &mut original, |original, line| {
-            original.shard.split_effects(&mut parts);
-            original.shard.end_recording();
-            original.shard.begin_recording();
-            for (part, copy) in parts.iter_mut().zip(&mut copies) {
-                replay(part, copy);
-                part.clear();
-            }
-            for (shard, copy) in copies.iter().enumerate() {
-                for db in &copy.shard.dbs {
-                    db.for_each(|key, _, _| {
-                        let placed = original.shard.hasher.key(key);
-                        assert_eq!(original.shard.hasher.shard_of(placed.slot).index(), shard, "seed {seed}: {line}");
-                    });
-                }
-            }
-            let (original, copies) = (contents(&[original]), contents(&copies.iter().collect::<Vec<_>>()));
-            if original != copies {
-                let differs = original.iter().find(|(key, value)| copies.get(key) != Some(value));
-                let too_much = copies.iter().find(|(key, _)| !original.contains_key(key));
-                panic!(
-                    "seed {seed}: {line}\n  original {differs:?}\n  copy {too_much:?} {:?}",
-                    differs.map(|(key, _)| copies.get(key))
-                );
-            }
-        });
-    }
-}
-
-/// Each effect forms a group of its own.
-impl crate::split::Parts for Vec<Effects> {
-    fn of(&mut self, shard: ShardId) -> &mut Effects {
-        &mut self[shard]
     }
 }

@@ -7,7 +7,7 @@
 
 use super::waiters::{DbKey, Sought};
 use super::{Db, KeyHasher, Value};
-use crate::command::{Divide, Group, KeyAccess, Spec, Split, key_uses};
+use crate::command::{Divide, Group, KeyAccess, Spec, key_uses};
 use crate::effects::{Effect, Effects};
 use hashbrown::HashMap;
 use kvheap::Account;
@@ -85,7 +85,7 @@ impl Journals {
         let mut writer = Writer { journals: self, group: by.group, number: effect.db, db, hasher };
         match effect.spec.filter(|spec| key_uses(spec, args, &mut uses).is_ok() && uses.len() > 1) {
             None => writer.write(args.at(uses.first().map_or(1, |used| used.index)), &args.iter().collect::<Vec<_>>()),
-            Some(Spec { split: Split::By(divide), .. }) => divide(&mut writer, args),
+            Some(Spec { divide: Some(divide), .. }) => divide(&mut writer, args),
             Some(_) => uses.iter().for_each(|used| self.break_off(effect.db, args.at(used.index))),
         }
     }
@@ -121,11 +121,6 @@ impl Writer<'_> {
 }
 
 impl Divide for Writer<'_> {
-    /// Always true: a command that did not change the value does not change the copy either.
-    fn has_changed(&self, _name: &[u8]) -> bool {
-        true
-    }
-
     fn held(&self, name: &[u8]) -> Option<Value<'_>> {
         self.db.value(&self.hasher.key(name))
     }

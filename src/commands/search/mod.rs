@@ -54,7 +54,7 @@ fn start(
     let start = r.out.len();
     match invocation.step(c.core, r, handler)? {
         SearchAction::Done => Ok(Action::Done),
-        // Only a change that is valid stops the shards and begins new segments.
+        // Only a change that is valid stops the shards.
         SearchAction::Change(_) if !c.in_exec => {
             r.out.truncate(start);
             Ok(Action::HoldAll)

@@ -4,8 +4,8 @@
 //! sends them in chunks of whole commands to the first core. A client without a socket runs them there, so routing and operations
 //! over several shards work as for any client.
 //!
-//! The incremental files are repaired first (see [`repair`](super::repair)), so that any program would load the same data from them:
-//! complete commands, and operations that are complete in all files. As in Redis, a base that ends unexpectedly may be truncated
+//! The incremental files are repaired first (see [`repair`](super::repair)), so that they hold whole commands, and a prefix of
+//! the node's order. As in Redis, a base that ends unexpectedly may be truncated
 //! if no file follows it.
 
 use super::repair::Repaired;
@@ -103,7 +103,7 @@ impl Coordinator {
         let rules = LoadRules { keeps_expired: true, replaces: false };
         let bytes = total_bytes(&place, &manifest)?;
         // Only startup needs to repair files; those of a running node are intact.
-        let Repaired { last_trailer, digests, found, may_be_edited, resumption } = match to {
+        let Repaired { segments, found, may_be_edited, resumption } = match to {
             LoadTo::Shards => repair(disk, &self.node, &config, &place, &manifest, member.as_ref())?,
             LoadTo::EmptiedShards | LoadTo::Beside => Default::default(),
         };
@@ -114,7 +114,7 @@ impl Coordinator {
         let read = session.flush().and_then(|()| session.load_files(disk, &config, &place, &manifest));
         session.finish(read, true)?;
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
-        Ok(Loaded { manifest, last_trailer, digests, found, may_be_edited, member })
+        Ok(Loaded { manifest, segments, found, may_be_edited, member })
     }
 }
 

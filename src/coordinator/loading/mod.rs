@@ -11,7 +11,6 @@
 //! append-only file's annotations, see [`repair`].
 
 mod aof;
-pub(super) mod continuation;
 mod edits;
 mod huge;
 mod ignored;
@@ -70,10 +69,8 @@ const TELL: Duration = Duration::from_secs(10);
 pub(crate) struct Loaded {
     /// The files of the append-only directory, also when they were not loaded (`appendonly no`).
     pub manifest: Manifest,
-    /// The number of the files' last [trailer](crate::persistence::places).
-    pub last_trailer: u64,
-    /// The [digests](crate::persistence::digests) of the segments.
-    pub digests: Vec<(crate::persistence::spanning::SegmentSeq, u64)>,
+    /// What the start has found in the incremental files.
+    pub segments: Vec<crate::persistence::recovery::Contents>,
     pub found: Found,
     /// No position in a replication stream vouches for the append-only files.
     pub may_be_edited: bool,

@@ -6,16 +6,13 @@
 //! 1. an incomplete tail is truncated (`aof-load-truncated yes`). Redis truncates only the last file, as it writes to one at a
 //!    time. A killed kvcore can leave a torn tail in as many files as it had cores, so each core's last non-empty file may have
 //!    one, but no other file. The same files may have a corrupt tail, up to `aof-load-corrupt-tail-max-size`;
-//! 2. a place of which a file has lost its part is truncated from the others, with everything after it (see
-//!    [`recovery`](crate::persistence::recovery)).
+//! 2. what follows a lost [window](crate::persistence::windows) is truncated from the other files;
+//! 3. each segment gets the line that a shutdown would have written, so that no later start takes an edit for this crash.
 //!
-//! Afterwards redis-server would load the same data from the files. Intact files are not modified, and whatever is truncated is
-//! [kept](crate::persistence::cut).
+//! Whatever is truncated is [kept](crate::persistence::cut).
 //!
 //! Segments may be preallocated, so trailing zeros are not part of a file. After a complete command they are truncated even with
 //! `aof-load-truncated no`, as no data is lost.
-//!
-//! Memory: the decoded annotations of all files, about as many bytes as the operations over several shards occupy in the files.
 
 use super::LoadError;
 use super::aof::{AofLocation, Subject};
@@ -32,10 +29,10 @@ use crate::persistence::cut::{cut_off, cut_off_in_place, without_zeros};
 use crate::persistence::digests::BaseDigest;
 use crate::persistence::disk::{FileLayer, is_full};
 use crate::persistence::manifest::{Entry, Manifest};
-use crate::persistence::places;
 use crate::persistence::recovery::{Contents, Recovery, Survey, recover};
+use crate::persistence::segment::SegmentSeq;
 use crate::persistence::segment::{SETTLED, SegmentEncoder};
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::windows;
 use crossbeam_channel::RecvTimeoutError;
 use kvconfig::Config;
 use kvconfig::structures::os_reason;
@@ -66,8 +63,7 @@ struct CorruptTail {
 /// What the repaired files say. See [`Loaded`](super::Loaded).
 #[derive(Default)]
 pub(super) struct Repaired {
-    pub last_trailer: u64,
-    pub digests: Vec<(SegmentSeq, u64)>,
+    pub segments: Vec<Contents>,
     pub found: Found,
     pub may_be_edited: bool,
     pub resumption: Option<Resumption>,
@@ -99,16 +95,14 @@ pub(super) fn repair(
             Some(tail) => return subjects[at].corrupt(tail.cause),
         }
     }
-    let mut recovery = recover(&contents).or_else(|disagreement| {
-        fatal(format!("{disagreement}. One of the append only files of {} is not what was written", place.manifest.display()))
-    })?;
+    let paths: Vec<_> = subjects.iter().map(|subject| &*subject.path).collect();
+    let mut recovery = decide(place, &contents, &paths)?;
     let (base, base_digest) = match manifest.base().map(|base| (base, base.path(&place.directory))) {
         None => (None, BaseDigest::default()),
         Some((_, path)) if rdb::is_edited(config, &path) => (None, BaseDigest::EDITED),
         // Any other base may go on with commands.
         Some((base, path)) => (rdb::position_of(&path).filter(|_| base.name.ends_with(b".rdb")), BaseDigest::of(base.seq, &path)),
     };
-    let paths: Vec<_> = subjects.iter().map(|subject| &*subject.path).collect();
     let of_leader = member
         .and_then(|_| resumption::of_leader(place, base_digest, &contents, &paths))
         // The rule for crashes must not cut below that position.
@@ -153,26 +147,41 @@ pub(super) fn repair(
     }
     let latest_offset = latest.as_ref().map(|latest| latest.position.offset);
     let exact = latest.filter(|latest| latest.is_exact).map(|latest| latest.position);
-    let last_trailer = places::last_trailer(&contents, &recovery.cuts);
     for (own, entry) in contents.iter_mut().zip(manifest.incremental()) {
         if recovery.cuts.contains_key(&own.segment) || !recovery.completions_of(own.segment).is_empty() {
             *own = survey(node, place, entry)?.contents;
         }
     }
+    for own in windows::unclosed(&contents) {
+        let at = contents.partition_point(|earlier| earlier.segment < own.segment);
+        append_if_room(disk, &subjects[at], windows::whole_to(windows::last_number(&contents)))?;
+    }
     let after_crash = || resumption::after_crash(config, place, base_digest, &contents, &paths);
     Ok(Repaired {
-        last_trailer,
-        digests: contents.iter().map(|own| (own.segment, own.trail.digest())).collect(),
         found: Found { exact, estimate, is_append_only: true },
         may_be_edited: !resumption::are_unedited(place, base_digest, &contents, &paths, latest_offset),
         resumption: if node.replication.is_replica() { None } else { exact.map(Into::into).or_else(after_crash) },
+        segments: contents,
     })
 }
 
-/// Fails if the incremental files of `manifest` hold only a part of an operation.
+fn decide(place: &AofLocation, contents: &[Contents], paths: &[&Path]) -> Result<Recovery, LoadError> {
+    let manifest = place.manifest.display();
+    let mut recovery = recover(contents).or_else(|disagreement| {
+        fatal(format!("{disagreement}. One of the append only files of {manifest} is not what was written"))
+    })?;
+    windows::cut_to_prefix(contents, paths, &mut recovery.cuts).or_else(|error| {
+        fatal(format!("Unrecoverable error reading the append only files of {manifest}: {}", os_reason(&error)))
+    })?;
+    Ok(recovery)
+}
+
+/// Fails if a start would repair the incremental files of `manifest`.
 pub(super) fn verify(node: &Node, place: &AofLocation, manifest: &Manifest) -> Result<(), LoadError> {
-    let contents: Vec<_> = survey_all(node, place, manifest.incremental(), 0)?.into_iter().map(|file| file.contents).collect();
-    if recover(&contents).is_ok_and(|recovery| recovery.cuts.is_empty() && recovery.completions.is_empty()) {
+    let files = survey_all(node, place, manifest.incremental(), 0)?;
+    let contents: Vec<_> = files.iter().map(|file| file.contents.clone()).collect();
+    let paths: Vec<_> = files.iter().map(|file| &*file.subject.path).collect();
+    if decide(place, &contents, &paths).is_ok_and(|recovery| recovery.cuts.is_empty() && recovery.completions.is_empty()) {
         return Ok(());
     }
     let path = place.manifest.display();
@@ -223,14 +232,14 @@ fn apply(
     let is_emptied = |contents: &Contents| recovery.cuts.get(&contents.segment) == Some(&contents.head_bytes);
     let is_unsettled = |contents: &Contents| contents.after.is_some() && !is_emptied(contents);
     for (_, subject) in contents.iter().zip(subjects).filter(|(contents, _)| is_unsettled(contents)) {
-        // The line only guards against later damage to the segment before, so a full disk is no reason not to start.
-        if let Err(error) = try_append(disk, &subject.path, SETTLED.to_vec())
-            && !is_full(&error)
-        {
-            return not_completed(subject, &error);
-        }
+        append_if_room(disk, subject, SETTLED.to_vec())?;
     }
     Ok(())
+}
+
+/// For a line that only guards against later damage, so that a full disk is no reason not to start.
+fn append_if_room(disk: &mut impl FileLayer, subject: &Subject<'_>, line: Vec<u8>) -> Result<(), LoadError> {
+    try_append(disk, &subject.path, line).or_else(|error| if is_full(&error) { Ok(()) } else { not_completed(subject, &error) })
 }
 
 /// Scans all files, as many in parallel as there are CPUs. Fails if their corrupt tails together exceed `corrupt_bytes_max`.
@@ -538,7 +547,7 @@ mod tests {
                 let parts: Vec<_> = (first..first + 3).filter(|_| random.chance(60)).map(|at| (at as i64 + 1, &*set)).collect();
                 let mut operation = Owned::new(id as u64, &parts);
                 if random.chance(50) {
-                    operation.redundancy = crate::persistence::spanning::Redundancy::None;
+                    operation.redundancy = crate::persistence::legacy::spanning::Redundancy::None;
                 }
                 // The remaining operations depend on no earlier data, like MSET.
                 if random.chance(50) {

@@ -1,8 +1,10 @@
 //! Replaying the files of an append-only directory.
 //!
-//! The cores' segments of one set have no key in common, so any interleaving gives the same data. The memory on the way differs: one
+//! The segments of a set are [interleaved](crate::persistence::interleave) by their windows.
+//!
+//! Those of formats up to 13 have no key in common, so any interleaving gives the same data. The memory on the way differs: one
 //! after the other, a core would grow before another has deleted what made room for that. So the segment with the earliest
-//! [time mark](crate::persistence::segment::TimeMarks) goes next. Without marks that is the manifest's order.
+//! [time mark](crate::persistence::legacy::time_mark) goes next. Without marks that is the manifest's order.
 
 use super::aof::{AofLocation, Subject};
 use super::fatal;
@@ -15,15 +17,16 @@ use crate::observe::clock::Moment;
 use crate::observe::{log, memory};
 use crate::persistence::aof_reader::{AofItem, AofReader, Command};
 use crate::persistence::disk::FileLayer;
+use crate::persistence::interleave::Turn;
+use crate::persistence::legacy::staged::Joiner;
+use crate::persistence::legacy::time_mark;
 use crate::persistence::manifest::{Entry, Kind, Manifest};
 use crate::persistence::rdb_input::begins_with_rdb;
-use crate::persistence::segment::{Line, TimeMarks};
-use crate::persistence::staged::Joiner;
+use crate::persistence::segment::{Line, sets};
 use kvconfig::Config;
-use kvshard::command::{Databases, KeyUse, Split, key_uses};
-use kvshard::effects::{select, write_command};
+use kvshard::command::{Databases, KeyUse, key_uses};
+use kvshard::effects::select;
 use kvshard::keyspace::slot::{Partition, SLOTS, SlotId};
-use kvshard::split::by_owner;
 use kvshard::{Args, Flags, Group, ShardId, Spec};
 
 /// Bytes of commands per message: one turn's work for the first core.
@@ -33,7 +36,7 @@ const LONG_BYTES: usize = 1 << 20;
 /// Room in that allocation for the arguments that follow, such as an expiry.
 const LONG_TAIL_BYTES: usize = 64;
 /// The time of the commands before a file's first time mark.
-const UNMARKED: Option<i64> = Some(i64::MIN);
+const UNMARKED: i64 = i64::MIN;
 
 impl Session<'_> {
     pub(super) fn load_files(
@@ -43,15 +46,20 @@ impl Session<'_> {
         place: &AofLocation,
         manifest: &Manifest,
     ) -> Result<(), LoadError> {
-        let files: Vec<_> = manifest.load_order().map(|entry| (entry, Line::of_file(&entry.path(&place.directory)))).collect();
+        let head_of = |entry: &Entry| {
+            let path = entry.path(&place.directory);
+            (Line::of_file(&path), std::fs::metadata(&path).map_or(0, |facts| facts.len()))
+        };
+        let files: Vec<_> = manifest.load_order().map(|entry| (entry, head_of(entry))).collect();
         let mut left = files.len();
-        for set in files.chunk_by(|(_, one), (_, next)| one.is_some_and(|one| *next == Some(Line { core: one.core + 1, ..one })))
-        {
+        for set in sets(&files, |(_, head)| *head) {
             let began = Moment::now();
-            let open = |(entry, line): &(&Entry, Option<Line>)| Reading::open(Subject::of(place, entry), *line, config);
+            let open = |(entry, (line, _)): &(&Entry, _)| Reading::open(Subject::of(place, entry), *line, config);
             let mut readings = set.iter().map(open).collect::<Result<Vec<_>, _>>()?;
             self.tell_first(Load::File);
-            self.read_set(&mut readings)?;
+            let mut commands = Commands::default();
+            self.read_set(&mut readings, &mut commands)?;
+            self.send_commands(&mut commands)?;
             for ((entry, _), Reading { subject, source, reader, .. }) in set.iter().zip(readings) {
                 left -= 1;
                 let end = reader.finish().or_else(|corrupt| subject.corrupt(corrupt))?;
@@ -68,13 +76,12 @@ impl Session<'_> {
     }
 
     /// Reads the rest of a file, or of consecutive segments of one set.
-    fn read_set(&mut self, set: &mut [Reading<'_>]) -> Result<(), LoadError> {
-        while let Some((_, at)) = set.iter().enumerate().filter_map(|(at, reading)| Some((reading.time_ms?, at))).min() {
+    fn read_set(&mut self, set: &mut [Reading<'_>], commands: &mut Commands) -> Result<(), LoadError> {
+        while let Some(at) = (0..set.len()).filter(|at| !set[*at].has_ended).min_by_key(|at| (set[*at].turn, set[*at].time_ms)) {
             let (earlier, rest) = set.split_at_mut(at);
             let reading = &mut rest[0];
             self.before -= reading.source.offset();
-            reading.time_ms = self.read_run(reading, earlier)?;
-            self.send_commands(&mut reading.commands)?;
+            reading.has_ended = !self.read_turn(reading, earlier, commands)?;
             self.before += reading.source.offset();
         }
         Ok(())
@@ -99,33 +106,39 @@ impl Session<'_> {
         config.compress_idle_ms > 0 && memory::counted() > before + (before / 4).min(room.unwrap_or(u64::MAX)).max(budget / 2)
     }
 
-    /// Reads up to the next time mark, and returns its time; `None` at the file's end. `earlier`: the set's segments before this one.
-    fn read_run(&mut self, reading: &mut Reading<'_>, earlier: &mut [Reading<'_>]) -> Result<Option<i64>, LoadError> {
+    /// Reads up to the next window or time mark. False at the file's end. `earlier`: the set's segments before this one.
+    fn read_turn(
+        &mut self,
+        reading: &mut Reading<'_>,
+        earlier: &mut [Reading<'_>],
+        commands: &mut Commands,
+    ) -> Result<bool, LoadError> {
         if reading.source.offset() == 0 && begins_with_rdb(reading.source.beginning()?) {
             reading.reader = AofReader::at(self.read_preamble(reading)?);
         }
-        reading.commands.select_again();
-        loop {
-            if let Some(time_ms) = self.take_commands(reading, earlier)? {
-                return Ok(Some(time_ms));
-            }
+        commands.select_again(&reading.select);
+        while !self.take_commands(reading, earlier, commands)? {
             self.read(reading.source.offset())?;
             if self.is_compression_due() {
                 self.compress()?;
             }
-            if reading.reader.missing_bytes() >= LONG_BYTES && self.read_long_argument(reading)? {
+            if reading.reader.missing_bytes() >= LONG_BYTES && self.read_long_argument(reading, commands)? {
                 continue;
             }
             match reading.source.next()? {
-                [] => return Ok(None),
+                [] => {
+                    commands.forget_block();
+                    return Ok(false);
+                }
                 chunk => reading.reader.feed(chunk),
             }
         }
+        Ok(true)
     }
 
     /// Reads the rest of a long argument, once the earlier commands have freed what they replace. False if the file has none of it.
-    fn read_long_argument(&mut self, reading: &mut Reading<'_>) -> Result<bool, LoadError> {
-        let Reading { source, reader, commands, .. } = reading;
+    fn read_long_argument(&mut self, reading: &mut Reading<'_>, commands: &mut Commands) -> Result<bool, LoadError> {
+        let Reading { source, reader, .. } = reading;
         self.send_commands(commands)?;
         self.flush()?;
         let start = source.used_to();
@@ -156,32 +169,41 @@ impl Session<'_> {
         Ok(reading.source.used_to())
     }
 
-    /// Consumes the complete commands that the reader has buffered. Stops at a time mark, and returns its time.
-    fn take_commands(&mut self, reading: &mut Reading<'_>, earlier: &mut [Reading<'_>]) -> Result<Option<i64>, LoadError> {
-        let Reading { subject, reader, commands, writer, time_ms, .. } = reading;
-        let mut is_ahead = earlier.iter().any(|other| other.time_ms.is_some());
-        loop {
+    /// Consumes the complete commands that the reader has buffered. True: it has stopped at the end of its turn.
+    fn take_commands(
+        &mut self,
+        reading: &mut Reading<'_>,
+        earlier: &mut [Reading<'_>],
+        commands: &mut Commands,
+    ) -> Result<bool, LoadError> {
+        let Reading { subject, reader, select, writer, turn, time_ms, .. } = reading;
+        let mut is_ahead = turn.is_in_tail() && earlier.iter().any(|other| !other.has_ended);
+        while !turn.meets_tail(reader) {
             let command = match reader.next().or_else(|corrupt| subject.corrupt(corrupt))? {
                 AofItem::Command(command) => command,
+                AofItem::Annotation(annotation) if annotation.transaction.is_some() => continue,
+                AofItem::Annotation(annotation) if turn.note_line(annotation.line) => break,
                 AofItem::Annotation(annotation) => {
-                    match TimeMarks::parse(annotation.line).filter(|_| annotation.transaction.is_none()) {
-                        Some(time_ms) => return Ok(Some(time_ms)),
-                        None => continue,
-                    }
+                    let Some(mark_ms) = time_mark(annotation.line) else { continue };
+                    *time_ms = mark_ms;
+                    break;
                 }
-                AofItem::Preamble | AofItem::NeedMore => return Ok(None),
+                AofItem::Preamble | AofItem::NeedMore => return Ok(false),
             };
             let end = command.end;
             let spec = self.check(&command, subject)?;
             // redis-server, or a user, appends commands on any key to the last file. They mean the manifest's order.
             if is_ahead && !writer.as_mut().is_some_and(|writer| writer.has_written(spec, command.args, *time_ms)) {
+                let mut others = Commands::default();
                 self.send_commands(commands)?;
-                self.read_set(earlier)?;
-                commands.select_again();
+                self.read_set(earlier, &mut others)?;
+                self.send_commands(&mut others)?;
+                commands.select.clear();
+                commands.select_again(select);
                 is_ahead = false;
             }
             let len = command.raw.len();
-            if !commands.take(&command, spec, self.node.partition) {
+            if !commands.take(&command, spec, select) {
                 self.send_commands(commands)?;
                 self.send(ShardId::FIRST, Load::LongCommand(reader.take_command(len)), len)?;
             }
@@ -190,6 +212,7 @@ impl Session<'_> {
             }
             self.delay(end)?;
         }
+        Ok(true)
     }
 
     fn send_commands(&mut self, commands: &mut Commands) -> Result<(), LoadError> {
@@ -227,11 +250,14 @@ struct Reading<'p> {
     subject: Subject<'p>,
     source: Source,
     reader: AofReader,
-    commands: Commands,
+    /// The file's last SELECT. Empty: there is none.
+    select: Vec<u8>,
     /// `None`: the file is no segment.
     writer: Option<Writer>,
-    /// The time of the next commands, milliseconds since 1970. `None` at the file's end.
-    time_ms: Option<i64>,
+    turn: Turn,
+    /// That of the last time mark, milliseconds since 1970.
+    time_ms: i64,
+    has_ended: bool,
 }
 
 /// The core that has written a segment.
@@ -241,7 +267,7 @@ struct Writer {
     uses: Vec<KeyUse>,
 }
 
-/// A file's commands on their way to the first core.
+/// A set's commands on their way to the first core.
 #[derive(Default)]
 struct Commands {
     /// The last SELECT before `block`, and the last within it. Empty: there is none.
@@ -261,18 +287,28 @@ impl<'p> Reading<'p> {
             Some(Writer { shard: ShardId::at(core), partition, uses: Vec::new() })
         });
         let reader = AofReader::new().with_annotations();
-        let mut commands = Commands::default();
+        let mut first_select = Vec::new();
         if line.is_some() {
-            select(0, &mut None, &mut commands.select);
+            select(0, &mut None, &mut first_select);
         }
-        Ok(Reading { source: subject.open()?, subject, reader, commands, writer, time_ms: UNMARKED })
+        let source = subject.open()?;
+        Ok(Reading {
+            source,
+            subject,
+            reader,
+            select: first_select,
+            writer,
+            turn: Turn::default(),
+            time_ms: UNMARKED,
+            has_ended: false,
+        })
     }
 }
 
 impl Writer {
     /// Whether the command concerns no keys but this core's. `time_ms`: that of the last time mark. A core puts a mark before its first
     /// key. Without one it may have had no keys, because the shards were merged.
-    fn has_written(&mut self, spec: &Spec, args: Args<'_>, time_ms: Option<i64>) -> bool {
+    fn has_written(&mut self, spec: &Spec, args: Args<'_>, time_ms: i64) -> bool {
         self.uses.clear();
         if spec.group == Group::Scripting || spec.dynamic_keys.is_some() || key_uses(spec, args, &mut self.uses).is_err() {
             return false;
@@ -283,17 +319,27 @@ impl Writer {
 }
 
 impl Commands {
-    /// Returns to the file's database, after commands of another file.
-    fn select_again(&mut self) {
-        self.out.extend_from_slice(&self.select);
+    /// Returns to a file's database, after commands of another file.
+    fn select_again(&mut self, select: &[u8]) {
+        if self.select != select {
+            self.out.extend_from_slice(select);
+            select.clone_into(&mut self.select);
+        }
+    }
+
+    /// Drops a transaction that its file does not finish.
+    fn forget_block(&mut self) {
+        self.block.clear();
+        self.select_in_block.clear();
     }
 
     /// Queues a command for sending. No client can observe the load, so a complete transaction is sent as its individual
-    /// commands, and a command that treats each key alike is split into one per core. Each then runs on its shard without waiting
-    /// for other shards. False if the command is too long to be copied: the caller has to send it.
-    fn take(&mut self, command: &Command<'_>, spec: &Spec, partition: Partition) -> bool {
+    /// commands. Most then run on their shards without waiting for other shards. `select`: the file's last SELECT. False if the command
+    /// is too long to be copied: the caller has to send it.
+    fn take(&mut self, command: &Command<'_>, spec: &Spec, select: &mut Vec<u8>) -> bool {
         if spec.databases == Databases::Selects {
             command.raw.clone_into(if command.transaction.is_some() { &mut self.select_in_block } else { &mut self.select });
+            select.clone_from(&self.select);
         }
         let out = match command.transaction {
             None => &mut self.out,
@@ -306,6 +352,7 @@ impl Commands {
                 self.out.append(&mut self.block);
                 if !self.select_in_block.is_empty() {
                     self.select = std::mem::take(&mut self.select_in_block);
+                    select.clone_from(&self.select);
                 }
                 return true;
             }
@@ -315,47 +362,10 @@ impl Commands {
         if self.staged.takes(command.args, out) {
             return true;
         }
-        match spec.split {
-            Split::PerKey { name, step, .. } if partition.shards() > 1 && command.args.len() > 1 + step => {
-                divide(command.args, name, step, partition, out);
-            }
-            _ if command.transaction.is_none() && command.raw.len() >= LONG_BYTES => return false,
-            _ => out.extend_from_slice(command.raw),
+        let is_copied = command.transaction.is_some() || command.raw.len() < LONG_BYTES;
+        if is_copied {
+            out.extend_from_slice(command.raw);
         }
-        true
-    }
-}
-
-/// Writes one `name` command for each core that owns any of the keys in `args`.
-fn divide(args: Args<'_>, name: &[u8], step: usize, partition: Partition, out: &mut Vec<u8>) {
-    let owner = |key: &[u8]| Some(partition.shard_of(SlotId::of_key(key)));
-    for (_, command) in by_owner(args, name, step, usize::from(partition.shards()), owner) {
-        write_command(out, command.into_iter());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_command_for_many_keys_becomes_one_for_each_core() {
-        let words: Vec<Vec<u8>> = (0..6).flat_map(|key| [format!("key:{key}").into_bytes(), b"v".to_vec()]).collect();
-        let args: Vec<&[u8]> = std::iter::once(&b"mset"[..]).chain(words.iter().map(Vec::as_slice)).collect();
-        let args = kvshard::command::ArgsBuf::from_slices(&args);
-        let mut out = Vec::new();
-        let partition = Partition::single(2);
-        divide(args.args(), b"MSET", 2, partition, &mut out);
-        let mut reader = AofReader::new();
-        reader.feed(&out);
-        let mut keys = Vec::new();
-        while let Ok(AofItem::Command(command)) = reader.next() {
-            assert!(command.args.is(0, "mset") && command.args.len() % 2 == 1);
-            let owner = |at: usize| partition.shard_of(SlotId::of_key(command.args.at(at)));
-            assert!((1..command.args.len()).step_by(2).all(|at| owner(at) == owner(1)));
-            keys.extend((1..command.args.len()).step_by(2).map(|at| command.args.at(at).to_vec()));
-        }
-        keys.sort();
-        assert_eq!(keys, words.iter().step_by(2).cloned().collect::<Vec<_>>());
+        is_copied
     }
 }

@@ -1,20 +1,15 @@
-//! A core's part of the next [place](crate::exchange::commit): its effects with their ranks, on their way to the log and the order.
+//! A core's part of the next [place](crate::exchange::commit): its effects with their ranks, on their way to the order.
 
 use super::Journal;
 use super::commit::count_uncommitted;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
-use crate::exchange::Asker;
-use crate::exchange::commit::{Marker, Notice, Outlets, PlaceNeed, PlacePart};
-use crate::exchange::durability::Mark;
+use crate::exchange::commit::{Marker, Notice, PlaceNeed, PlacePart};
 use crate::exchange::peers::ToPeers;
-use crate::persistence::checkpoint::Checkpoint;
-use crate::persistence::places::Trailer;
 use kvheap::Account;
 use kvreplication::merge::{EffectRun, Rank, RankedEffects, RunKind};
-use kvshard::effects::Effects;
-use kvshard::{Args, Shard, ShardId, Spec};
-use std::sync::Arc;
+use kvshard::effects::{Effects, Hidden};
+use kvshard::{Args, Shard, Spec};
 use std::sync::atomic::Ordering;
 
 #[derive(Default)]
@@ -28,21 +23,12 @@ pub(crate) struct Feed {
     part: PlacePart,
     /// The core has changed data since its last place with writes.
     has_writes: bool,
-    /// It goes into the log behind the next trailer.
-    mark: Option<(Arc<Mark>, Option<Checkpoint>)>,
+    /// The parts that have ended with a mark.
     marks_taken: u64,
-    /// Whether the core was open at its last marker, and at its last trailer.
-    was_open: bool,
-    was_open_in_log: bool,
+    /// A write was overtaken at a marker, and has had no place since.
+    was_overtaken: bool,
     /// The parts that the order has yet to get, with their places.
-    ended: Vec<(u64, PlacePart)>,
-}
-
-/// How many commands wait on a core whose successors may have run elsewhere, and how many of them may write.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Overtaken {
-    pub all: usize,
-    pub writes: usize,
+    pub(super) ended: Vec<(u64, PlacePart)>,
 }
 
 impl Journal {
@@ -65,7 +51,7 @@ impl Journal {
         }
     }
 
-    /// Moves the shard's effects so far to the log and into the core's part. The open group of a running script or
+    /// Moves the shard's effects so far into the core's part. The open group of a running script or
     /// transaction stays in the shard: it must be written whole, and may still be rolled back.
     #[inline]
     pub(crate) fn seal(&mut self, view: &CoreView, store: &mut Store) {
@@ -81,44 +67,35 @@ impl Journal {
         self.add_effects(view, &shard.effects, &runs);
         runs.clear();
         self.feed.runs = runs;
-        shard.effects.keep_for_files();
-        self.feed.has_writes |= !shard.effects.is_empty();
-        self.log.append(view.now(), &mut shard.effects);
+        shard.effects.clear();
         if let Some(open) = open {
             shard.effects = open;
         }
     }
 
-    /// Adds effects for the stream, behind those that are sealed.
+    /// Adds effects behind those that are sealed.
     pub(crate) fn add_effects(&mut self, view: &CoreView, effects: &Effects, runs: &[EffectRun]) {
-        if !view.is_feeding() {
+        if effects.is_empty() {
             return;
         }
-        let _account = Account::Replication.enter();
-        let mut ranked = RankedEffects { core: view.id(), effects: effects.for_replicas(), runs: runs.to_vec() };
-        if ranked.effects.len() < effects.len() {
-            for run in &mut ranked.runs {
-                run.end = effects.count_for_replicas(run.end);
-            }
+        let is_feeding = view.is_feeding();
+        let _account = if is_feeding { Account::Replication } else { Account::Log }.enter();
+        let is_change =
+            runs.iter().any(|run| run.kind != RunKind::Undivided) && effects.hidden().any(|hidden| !hidden.from_files);
+        self.feed.has_writes |= is_change;
+        self.feed.part.is_for_files |= is_change;
+        view.node().replication.queued_bytes.fetch_add(effects.total_bytes(), Ordering::Relaxed);
+        if is_feeding && effects.hidden().any(|hidden| !hidden.from_replicas) {
+            self.feed.part.written.extend(count_uncommitted(view, effects));
         }
-        if !ranked.effects.is_empty() {
-            view.node().replication.queued_bytes.fetch_add(ranked.effects.total_bytes(), Ordering::Relaxed);
-            self.feed.part.written.extend(count_uncommitted(view, &ranked.effects));
-            self.feed.part.effects.push(ranked);
-        }
+        let effects = effects.copy(Hidden { from_files: false, from_replicas: !is_feeding });
+        self.feed.part.effects.push(RankedEffects { core: view.id(), effects, runs: runs.to_vec() });
     }
 
-    /// Adds a transaction's undivided effects for the stream.
+    /// Adds the effects of a transaction that has locked its keys.
     pub(crate) fn add_transaction(&mut self, view: &CoreView, store: &mut Store, rank: Rank, effects: &Effects) {
         self.seal(view, store);
         self.add_effects(view, effects, &[EffectRun { end: effects.len(), rank, kind: RunKind::Locked }]);
-        self.feed.has_writes = true;
-    }
-
-    /// Logs what a transaction has done to this core's keys.
-    pub(crate) fn log_transaction(&mut self, view: &CoreView, store: &mut Store, effects: &Effects) {
-        self.seal(view, store);
-        self.log.append_transaction(view.now(), effects);
         self.feed.has_writes = true;
     }
 
@@ -141,6 +118,7 @@ impl Journal {
             effects.hidden.from_files = from_files;
         } else {
             let mut effects = Effects::default();
+            effects.hidden.from_files = true;
             effects.push(db, Some(spec), args.iter());
             self.add_effects(view, &effects, &[EffectRun { end: 1, rank: self.feed.own_rank, kind: RunKind::OnShard }]);
         }
@@ -162,8 +140,9 @@ impl Journal {
         }
     }
 
-    pub(crate) fn seal_backup(&mut self, asker: Asker) {
-        self.feed.part.notices.push(Notice::SealBackup(asker));
+    /// Has something done behind all changes that this core has seen.
+    pub(crate) fn add_notice(&mut self, notice: Notice) {
+        self.feed.part.notices.push(notice);
     }
 
     /// Makes the next replies wait for a commit, although there may be no effects.
@@ -183,64 +162,42 @@ impl Journal {
         self.feed.part.is_barrier
     }
 
-    /// Places a mark behind this core's part of the place that is being handled.
-    pub(crate) fn mark_at_marker(&mut self, mark: Arc<Mark>, checkpoint: Option<Checkpoint>) {
-        self.feed.mark = Some((mark, checkpoint));
-    }
-
-    /// How many such marks are in the log.
+    /// How many parts have ended with a [`Notice::Mark`].
     pub(crate) fn marks_taken(&self) -> u64 {
         self.feed.marks_taken
     }
 
-    /// The place that this core needs for what it has done since its last marker.
+    /// Call this after [`Journal::seal`].
+    pub(super) fn has_unplaced_writes(&self) -> bool {
+        self.feed.has_writes
+    }
+
+    /// The place that this core needs for what it has done since its last marker. `is_overtaken`: a write waits here whose
+    /// successors may have run elsewhere.
     #[inline]
-    pub(crate) fn need(&self, store: &Store, overtaken: Overtaken) -> PlaceNeed {
-        let Feed { part, has_writes, was_open, was_open_in_log, .. } = &self.feed;
+    pub(crate) fn need(&self, store: &Store, is_overtaken: bool) -> PlaceNeed {
+        let Feed { part, has_writes, was_overtaken, .. } = &self.feed;
         let is_unsealed = store.shard().is_some_and(|shard| !shard.effects.is_empty() && !shard.effects.is_in_group());
-        if *has_writes || is_unsealed || (*was_open_in_log && overtaken.writes == 0) {
+        if *has_writes || is_unsealed || (*was_overtaken && !is_overtaken) {
             PlaceNeed::Writes
-        } else if !part.effects.is_empty() || !part.notices.is_empty() || (*was_open && overtaken.all == 0) {
+        } else if !part.effects.is_empty() || !part.notices.is_empty() {
             PlaceNeed::Reads
         } else {
             PlaceNeed::None
         }
     }
 
-    /// Ends this core's part of a place.
-    pub(crate) fn end_part(&mut self, view: &CoreView, store: &mut Store, marker: Marker, overtaken: Overtaken) {
+    /// Ends this core's part of a place. `is_overtaken`: as for [`Journal::need`].
+    pub(crate) fn end_part(&mut self, view: &CoreView, store: &mut Store, marker: Marker, is_overtaken: bool) {
         self.seal(view, store);
         let feed = &mut self.feed;
         if marker.need == PlaceNeed::Writes {
             feed.has_writes = false;
-            feed.was_open_in_log = overtaken.writes > 0;
+            feed.was_overtaken = false;
         }
-        feed.was_open = overtaken.all > 0 || feed.has_writes || feed.was_open_in_log;
-        self.log.end_part(marker.place, marker.trailer.map(|trailer| Trailer { is_open: feed.was_open_in_log, ..trailer }));
-        let log_end = self.log.end().filter(|_| !feed.has_writes);
-        let part = PlacePart { is_open: feed.was_open, log_end, ..std::mem::take(&mut feed.part) };
-        feed.ended.push((marker.place, part));
-        if let Some((mark, checkpoint)) = feed.mark.take() {
-            feed.marks_taken += 1;
-            self.mark_log(view, store, &mark, checkpoint);
-        }
-    }
-
-    /// Whether the order has yet to hear of parts, or of writes.
-    #[inline]
-    pub(crate) fn has_news(&self) -> bool {
-        !self.feed.ended.is_empty() || self.log.has_written_parts()
-    }
-
-    /// Gives the order this core's parts, and tells it which are written. Returns the cores to wake.
-    #[inline]
-    pub(crate) fn deliver(&mut self, view: &CoreView) -> Vec<ShardId> {
-        let mut woken = Vec::new();
-        if self.has_news() {
-            let node = view.node();
-            let outlets = Outlets { replication: &node.replication, coordinator: &node.to_coordinator };
-            node.order.deliver(view.id(), self.feed.ended.drain(..), self.log.take_written_parts(), outlets, &mut woken);
-        }
-        woken
+        feed.was_overtaken |= is_overtaken;
+        let is_open = feed.was_overtaken || feed.has_writes;
+        feed.marks_taken += feed.part.notices.iter().filter(|notice| matches!(notice, Notice::Mark(..))).count() as u64;
+        feed.ended.push((marker.place, PlacePart { is_open, ..std::mem::take(&mut feed.part) }));
     }
 }

@@ -1,15 +1,14 @@
-//! The way of a core's effects: from its shard into its segment, and into the [one order](crate::exchange::commit) ([`feed`]).
+//! The way of a core's effects into the [one order](crate::exchange::commit) ([`feed`]), and from there into a log ([`windows`]).
 //! The journal also knows what waits for a majority ([`commit`]).
 
 pub(crate) mod commit;
 mod feed;
-
-pub(crate) use feed::Overtaken;
+mod windows;
 
 use super::log::Log;
 use super::store::Store;
 use super::view::CoreView;
-use crate::exchange::commit::PlaceNeed;
+use crate::exchange::commit::Appended;
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::ToPeers;
 use crate::persistence::checkpoint::Checkpoint;
@@ -28,26 +27,25 @@ pub(crate) struct Journal {
     is_log_full: bool,
     /// Changes that the order has yet to get.
     feed: feed::Feed,
+    /// Windows that it has yet to get back.
+    appended: Vec<Appended>,
     pub tickets: commit::Tickets,
 }
 
 impl Journal {
     /// Follows a new configuration. `before`: the policy until now.
-    pub(super) fn configure(&mut self, view: &CoreView, store: &mut Store, before: AppendFsync) {
+    pub(super) fn configure(&mut self, view: &CoreView, before: AppendFsync) {
         let config = view.config();
         self.log.set_timestamps(config.aof_timestamp_enabled);
-        self.log.set_places(view.node().cores > 1);
-        self.log.set_time_marks(config.maxmemory > 0 && view.node().cores > 1);
         if config.appendfsync == AppendFsync::Always && before != AppendFsync::Always {
-            self.seal(view, store);
             self.log.begin_always();
         }
     }
 
-    /// Whether all changes so far have been written to the file.
-    pub(crate) fn log_is_written(&mut self, view: &CoreView, store: &mut Store) -> bool {
+    /// Whether all changes that this core has seen are in some core's log.
+    pub(crate) fn are_changes_appended(&mut self, view: &CoreView, store: &mut Store) -> bool {
         self.seal(view, store);
-        self.log.is_idle(false)
+        !self.has_unplaced_writes() && view.node().order.are_writes_appended()
     }
 
     /// Places a primary's mark, with the checkpoint if the log has exactly its share of the stream's first `feeds` windows.
@@ -60,17 +58,15 @@ impl Journal {
         feeds: u64,
     ) {
         self.seal(view, store);
-        let has_writes = self.need(store, Overtaken::default()) == PlaceNeed::Writes;
-        let is_quiet = view.is_feeding() && !has_writes && view.node().order.is_quiet_since(feeds);
+        let is_quiet = view.is_feeding() && !self.has_unplaced_writes() && view.node().order.is_quiet_since(feeds);
         if !is_quiet {
             mark.note_inexact();
         }
-        self.mark_log(view, store, mark, is_quiet.then_some(checkpoint));
+        self.mark_log(view, mark, is_quiet.then_some(checkpoint));
     }
 
     /// Places a mark at the current end of this core's log.
-    pub(crate) fn mark_log(&mut self, view: &CoreView, store: &mut Store, mark: &Arc<Mark>, checkpoint: Option<Checkpoint>) {
-        self.seal(view, store);
+    pub(crate) fn mark_log(&mut self, view: &CoreView, mark: &Arc<Mark>, checkpoint: Option<Checkpoint>) {
         if let Some(checkpoint) = checkpoint {
             self.log.append_checkpoint(checkpoint);
         }
@@ -89,11 +85,6 @@ impl Journal {
                 view.node().replication.tell(ToPeers::Marked);
             }
         }
-    }
-
-    /// Whether this core's shard records effects, for the log or for replicas. Data being loaded is in the log already.
-    pub(crate) fn records_effects(&self, view: &CoreView) -> bool {
-        view.is_feeding() || (self.log.is_on() && !view.is_loading())
     }
 
     /// Makes the node's writes wait while this core's log is overdue, or beyond its part of the budget. A failing disk refuses

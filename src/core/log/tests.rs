@@ -1,15 +1,14 @@
 //! The order of a log's writes and syncs, with a disk that the test answers for.
 
 use super::*;
+use kvshard::command::ArgsBuf;
 
 fn segment(seq: i64) -> Segment {
     Segment::new(tempfile::tempfile().expect("a temporary file"), SegmentSeq(seq), 0)
 }
 
-fn effects(key: &str) -> Effects {
-    let mut effects = Effects::default();
-    effects.push(0, None, [&b"DEL"[..], key.as_bytes()].into_iter());
-    effects
+fn deletion(key: &str) -> Vec<Encoded> {
+    Vec::from_iter(Encoded::command(0, ArgsBuf::from_slices(&[b"DEL", key.as_bytes()]).args()))
 }
 
 /// Completes a write successfully.
@@ -24,15 +23,15 @@ fn written(log: &mut Log, operation: Option<LogOperation>) -> String {
 fn what_comes_during_a_write_goes_together_with_the_next() {
     let policy = AppendFsync::Always;
     let mut log = Log::default();
-    log.append(0, &mut effects("lost"));
+    log.append(0, None, &deletion("lost"));
     assert!(!log.is_pending() && log.next_operation(SteadyMs(0), policy, false).is_none());
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     let first = log.last_chunk;
     let write = log.next_operation(SteadyMs(0), policy, false);
     assert!(matches!(write, Some(LogOperation::Write { how: How::Through, .. })));
-    log.append(0, &mut effects("b"));
-    log.append(0, &mut effects("c"));
+    log.append(0, None, &deletion("b"));
+    log.append(0, None, &deletion("c"));
     assert!(log.durable() < first && log.next_operation(SteadyMs(0), policy, false).is_none(), "one at a time");
     let text = written(&mut log, write);
     assert!(text.starts_with("0: *2 $6 SELECT") && text.ends_with("$1 a "), "{text}");
@@ -50,13 +49,13 @@ fn a_mark_is_reached_when_all_before_it_is_on_disk() {
     log.mark(&nothing);
     assert!(log.next_synced_mark().is_some_and(|mark| Arc::ptr_eq(&mark, &nothing)), "nothing is logged");
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     log.mark(&first);
     let write = log.next_operation(SteadyMs(10), AppendFsync::EverySec, false);
     written(&mut log, write);
     assert!(!log.is_synced() && log.next_synced_mark().is_none(), "written is not on disk");
     assert!(matches!(log.next_operation(SteadyMs(SYNC_MS), AppendFsync::EverySec, false), Some(LogOperation::Sync { .. })));
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     log.mark(&second);
     log.mark(&Mark::new(1));
     log.synced(SteadyMs(SYNC_MS), Ok(0));
@@ -65,7 +64,7 @@ fn a_mark_is_reached_when_all_before_it_is_on_disk() {
     written(&mut log, write);
     assert!(log.next_synced_mark().is_none());
     log.switch(Some(segment(2)), false);
-    log.append(0, &mut effects("c"));
+    log.append(0, None, &deletion("c"));
     assert!(matches!(log.next_operation(SteadyMs(SYNC_MS), AppendFsync::No, false), Some(LogOperation::Sync { .. })));
     log.synced(SteadyMs(SYNC_MS), Ok(0));
     assert!(log.next_synced_mark().is_some_and(|mark| Arc::ptr_eq(&mark, &second)));
@@ -74,28 +73,16 @@ fn a_mark_is_reached_when_all_before_it_is_on_disk() {
     assert!(log.is_synced() && log.next_synced_mark().is_none() && log.marks.is_empty(), "nobody waits for the last one");
 }
 
-#[test]
-fn a_segment_that_continues_its_set_gets_no_time_marks() {
-    for continues_set in [false, true] {
-        let mut log = Log::default();
-        log.set_time_marks(true);
-        log.switch(Some(Segment { continues_set, ..segment(1) }), false);
-        log.append(1000, &mut effects("a"));
-        let write = log.next_operation(SteadyMs(1000), AppendFsync::No, false);
-        assert_eq!(written(&mut log, write).contains("#KVAT"), !continues_set);
-    }
-}
-
 /// Syncing the first segment does not make the second one durable.
 #[test]
 fn each_segment_is_synced() {
     let mut log = Log::default();
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     let write = log.next_operation(SteadyMs(0), AppendFsync::No, false);
     written(&mut log, write);
     log.switch(Some(segment(2)), false);
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     let is_sync =
         |operation: Option<LogOperation>, seq| matches!(operation, Some(LogOperation::Sync { segment }) if segment.seq.0 == seq);
     assert!(is_sync(log.next_operation(SteadyMs(0), AppendFsync::No, false), 1));
@@ -116,7 +103,7 @@ fn a_segment_is_settled_only_when_all_before_it_are_synced() {
     let mut log = Log::default();
     for seq in 1..=3 {
         log.switch(Some(segment(seq)), false);
-        log.append(0, &mut effects("a"));
+        log.append(0, None, &deletion("a"));
         if seq == 2 {
             assert!(matches!(log.next_operation(SteadyMs(0), AppendFsync::No, false), Some(LogOperation::Sync { .. })));
         }
@@ -137,7 +124,7 @@ fn a_failure_is_tried_again_from_the_same_place() {
     let policy = AppendFsync::Always;
     let mut log = Log::default();
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     for (round, errno) in [(0, libc::ENOSPC), (1, libc::EIO)] {
         let Some(LogOperation::Write { bytes, offset: 0, .. }) = log.next_operation(SteadyMs(round * RETRY_MS), policy, false)
         else {
@@ -149,7 +136,7 @@ fn a_failure_is_tried_again_from_the_same_place() {
         assert_eq!(log.durable(), 0, "the writer waits");
         assert!(log.next_operation(SteadyMs((round + 1) * RETRY_MS - 1), policy, false).is_none() && log.is_pending());
     }
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     let write = log.next_operation(SteadyMs(2 * RETRY_MS), policy, false);
     let text = written(&mut log, write);
     assert!(text.starts_with("0: ") && text.ends_with("$1 a *2 $3 DEL $1 b "), "{text}");
@@ -161,13 +148,13 @@ fn only_always_waits_long_for_a_slow_write() {
     for policy in [AppendFsync::Always, AppendFsync::EverySec] {
         let mut log = Log::default();
         log.switch(Some(segment(1)), false);
-        log.append(0, &mut effects("a"));
-        log.end_part(7, None);
+        log.append(0, None, &deletion("a"));
+        log.end_window(7);
         assert!(log.next_operation(SteadyMs(0), policy, false).is_some());
         log.poll(SteadyMs(PATIENCE_MS - 1), policy);
-        assert!(!log.has_written_parts());
+        assert!(!log.has_written_windows());
         log.poll(SteadyMs(PATIENCE_MS), policy);
-        assert_eq!(log.take_written_parts().next(), (policy == AppendFsync::EverySec).then_some(7));
+        assert_eq!(log.take_written_windows().next(), (policy == AppendFsync::EverySec).then_some(7));
     }
 }
 
@@ -178,11 +165,11 @@ fn a_log_is_overdue_by_the_age_of_its_oldest_unwritten_change() {
     let mut log = Log::default();
     simulated::set(Some(Duration::ZERO));
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     let write = log.next_operation(SteadyMs(0), policy, false);
     log.poll(SteadyMs(PATIENCE_MS), policy);
     simulated::set(Some(UNWRITTEN_MAX / 2));
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     log.poll(SteadyMs(PATIENCE_MS), policy);
     assert!(!log.is_overdue());
     simulated::set(Some(UNWRITTEN_MAX));
@@ -200,9 +187,9 @@ fn a_log_is_overdue_by_the_age_of_its_oldest_unwritten_change() {
 fn what_was_appended_before_always_is_written_at_once() {
     let mut log = Log::default();
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     log.begin_always();
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     let write = log.next_operation(SteadyMs(10), AppendFsync::Always, false);
     std::assert_matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. }));
     assert!(written(&mut log, write).ends_with("$1 a ") && log.is_pending());
@@ -214,10 +201,10 @@ fn what_was_appended_before_always_is_written_at_once() {
 fn what_was_written_before_always_is_synced_first() {
     let mut log = Log::default();
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     let write = log.next_operation(SteadyMs(10), AppendFsync::EverySec, false);
     written(&mut log, write);
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     let first = log.next_operation(SteadyMs(11), AppendFsync::Always, false);
     std::assert_matches!(first, Some(LogOperation::Sync { .. }));
     assert!(log.next_operation(SteadyMs(11), AppendFsync::Always, false).is_none(), "it is not overtaken");
@@ -233,15 +220,15 @@ fn a_second_passes_between_syncs_and_a_segment_is_synced_before_the_next() {
     let policy = AppendFsync::EverySec;
     let mut log = Log::default();
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     let write = log.next_operation(SteadyMs(10), policy, false);
     written(&mut log, write);
     assert!(!log.is_pending() && log.next_operation(SteadyMs(SYNC_MS - 1), policy, false).is_none());
     assert!(matches!(log.next_operation(SteadyMs(SYNC_MS), policy, false), Some(LogOperation::Sync { .. })));
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     let write = log.next_operation(SteadyMs(SYNC_MS + 1), policy, false);
     std::assert_matches!(write, Some(LogOperation::Write { how: How::Beside, .. }));
-    log.append(0, &mut effects("c"));
+    log.append(0, None, &deletion("c"));
     assert!(log.next_operation(SteadyMs(SYNC_MS + DELAYED_MS), policy, false).is_none());
     assert!(log.next_operation(SteadyMs(SYNC_MS + DELAYED_MS + 1), policy, false).is_none());
     assert_eq!(log.delayed_syncs, 1);
@@ -252,7 +239,7 @@ fn a_second_passes_between_syncs_and_a_segment_is_synced_before_the_next() {
     std::assert_matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. }));
     written(&mut log, write);
     log.switch(Some(segment(2)), false);
-    log.append(0, &mut effects("d"));
+    log.append(0, None, &deletion("d"));
     assert!(matches!(log.next_operation(SteadyMs(4001), policy, false), Some(LogOperation::Sync { .. })));
     let write = log.next_operation(SteadyMs(4001), policy, false);
     assert!(matches!(write, Some(LogOperation::Write { how: How::AtOnce, .. })), "another file: {write:?}");
@@ -269,7 +256,7 @@ fn what_a_failed_sync_has_lost_is_not_called_synced_before_a_base_has_it() {
     let policy = AppendFsync::EverySec;
     let mut log = Log::default();
     log.switch(Some(segment(1)), false);
-    log.append(0, &mut effects("a"));
+    log.append(0, None, &deletion("a"));
     let mark = Mark::new(1);
     log.mark(&mark);
     let write = log.next_operation(SteadyMs(0), policy, false);
@@ -282,7 +269,7 @@ fn what_a_failed_sync_has_lost_is_not_called_synced_before_a_base_has_it() {
     assert_eq!(log.synced(SteadyMs(again), Ok(0)), Completed::Progress);
     assert!(log.is_failing() && log.next_synced_mark().is_none());
     log.switch(Some(segment(2)), false);
-    log.append(0, &mut effects("b"));
+    log.append(0, None, &deletion("b"));
     let write = log.next_operation(SteadyMs(again), policy, false);
     written(&mut log, write);
     log.is_founded_anew(SegmentSeq(1));

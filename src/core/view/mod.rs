@@ -193,11 +193,6 @@ impl CoreView {
         self.node.persistence.logging.load(Ordering::Acquire) && !self.is_loading()
     }
 
-    /// Whether there are several shards, each with a segment of its own.
-    pub(crate) fn has_segments(&self) -> bool {
-        self.hasher.shards() > 1 && self.is_logging()
-    }
-
     /// Whether effects are kept: for the log, or for the replication stream.
     pub(crate) fn keeps_effects(&self) -> bool {
         self.is_logging() || self.is_feeding()

@@ -10,12 +10,12 @@ use crate::core::Core;
 use crate::core::view::conditions::INSTANCE_STATE_CHANGED;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
+use crate::exchange::commit::Notice;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::{Mode, PendingRequests};
 use crate::observe::log;
-use crate::persistence::checkpoint::PROMOTED;
 use kvreplication::primary::Target;
 use kvshard::Shard;
 use std::sync::atomic::Ordering;
@@ -73,7 +73,7 @@ fn switch(core: &mut Core, mesh: &mut Mesh, shards: &mut [Box<Shard>], mode: Mod
     }
     if was_replica && !mode.is_replica {
         node.replication.has_gap.store(false, Ordering::Release);
-        core.journal.log.annotate(PROMOTED);
+        core.journal.add_notice(Notice::Promoted);
     }
     let records = mode.feeds || node.persistence.logging.load(Ordering::Acquire);
     let replica = node.replication.role(core.view.config());

@@ -5,7 +5,7 @@ use crate::core::client::{Special, Transaction};
 use crate::core::client_budget;
 use crate::core::counters::Ending;
 use crate::core::registry::Registered;
-use crate::dispatch::keys::{self, Target};
+use crate::dispatch::keys::Target;
 use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::mesh::replies::exec_abort;
 use crate::dispatch::mesh::round::ScatterForm;
@@ -77,8 +77,7 @@ impl Engine {
             is_watching: !watched.is_empty(),
             shown: host.core.view.conditions().monitored.then(|| (command, args.to_buf())),
         };
-        let needs_segments = queue.iter().any(|(command, _)| keys::flushes(command));
-        let mut body = Body { caller: Caller::of(&host.core.connections, index), commands: queue, form, needs_segments };
+        let mut body = Body { caller: Caller::of(&host.core.connections, index), commands: queue, form };
         if let Route::Solo(_) = route {
             host.core.bind(index);
             host.core.note_spanning(None, 1);

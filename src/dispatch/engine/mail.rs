@@ -195,17 +195,17 @@ impl Engine {
             let core = &mut self.host.core;
             let mesh = &mut self.host.mesh;
             match message {
-                ToCore::Append { segment, digest, earlier, done } => {
+                ToCore::Append { segment, digest, earlier, last_number, done } => {
                     core.journal.log.switch(Some(*segment), core.view.config().aof_timestamp_enabled);
-                    core.journal.log.begin(core.view.steady(), digest, earlier);
-                    core.view.node().order.begin_log(core.view.id(), core.journal.log.end());
+                    core.journal.log.begin(core.view.steady(), digest, earlier, last_number);
+                    core.view.node().order.begin_log(core.view.id(), core.journal.log.end(), last_number);
                     // No client writes yet, but the shard may be away for a pause.
-                    let records_effects = core.journal.records_effects(&core.view);
+                    let records_effects = core.view.keeps_effects();
                     core.store.shard_mut().into_iter().for_each(|shard| shard.effects.enabled = records_effects);
                     drop(done);
                 }
                 ToCore::StopAppending { done } => saves::stop_appending(&core.view, mesh, &mut self.txns, Some(done)),
-                ToCore::Segments(opened) => self.txns.segments_opened(&mut self.host, opened),
+                ToCore::Segments(opened) => self.txns.segments_opened(&core.view, mesh, opened),
                 ToCore::Apply { bytes, db, end } => {
                     self.applier.push(&core.view, &mut core.connections, mesh, ReceivedPart { bytes, db, end })
                 }
@@ -213,7 +213,7 @@ impl Engine {
                 ToCore::MarkIfQuiet { mark, checkpoint, feeds } => {
                     core.journal.mark_if_quiet(&core.view, &mut core.store, &mark, checkpoint, feeds)
                 }
-                ToCore::MarkEnd(mark) => core.journal.mark_log(&core.view, &mut core.store, &mark, None),
+                ToCore::MarkEnd(mark) => core.journal.mark_log(&core.view, &mark, None),
                 ToCore::Committed { ticket, tenure } => core.journal.tickets.take_back(ticket, tenure),
                 ToCore::TenureBegins(tenure) => core.connections.begin_tenure(tenure),
                 ToCore::TenureEnds(tenure) => {
@@ -314,8 +314,7 @@ impl Engine {
 
     #[inline]
     pub(super) fn apply_stretch(&mut self) -> bool {
-        let (has_advanced, next) =
-            self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.spiller, &self.txns);
+        let (has_advanced, next) = self.applier.advance(&mut self.host.core, &mut self.host.mesh, &mut self.host.spiller);
         if let Some((index, Stretch { bytes, divided })) = next {
             self.host.core.connections[index].forget_answered();
             match divided.filter(|divided| self.router(index).admits_divided(divided)) {

@@ -169,7 +169,6 @@ impl Engine {
             }
             Event::Replied { caller, reply } => host.answer_caller(caller, reply),
             Event::Disconnected { client, watched } => host.forget_watched(client, &watched),
-            Event::LayoutSegments(segments) => self.switcher.segments_opened(&mut host.core, &host.mesh, segments),
             Event::ReplayFailed { index, command, reply } => self.loader.node_command_failed(
                 &host.core.view,
                 &host.core.connections,

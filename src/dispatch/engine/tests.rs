@@ -57,7 +57,12 @@ impl Engine {
             self.host.post_all();
             self.host.begin_slice();
             let has_mail = self.collect_mail().map(|end| self.read_mail(end)).is_some();
-            if !(has_retried | has_mail | self.run_granted_transactions() | self.resume_connections()) {
+            if !(has_retried
+                | has_mail
+                | self.host.core.journal.has_news(&self.host.core.view)
+                | self.run_granted_transactions()
+                | self.resume_connections())
+            {
                 return;
             }
         }
@@ -321,8 +326,8 @@ fn a_transaction_follows_what_its_core_did_in_the_replication_stream() {
     engine.finish_work();
     let mut stream = Rope::default();
     for message in to_peers.try_iter() {
-        let ToPeers::Feed { effects, .. } = message else { continue };
-        kvreplication::merge::merge(&effects)[0].write_to(&mut Some(0), &mut stream);
+        let ToPeers::Feed { commands, .. } = message else { continue };
+        commands[0].write_to(&mut Some(0), &mut stream);
     }
     let text = String::from_utf8_lossy(stream.tail());
     let values: Vec<&str> = text.lines().filter(|line| ["before", "after"].contains(line)).collect();

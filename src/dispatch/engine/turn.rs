@@ -38,7 +38,7 @@ impl Engine {
         if host.core.view.id() == ShardId::FIRST {
             shutdown::check_shutdown(&mut host.core, &mut host.mesh, txns, &mut self.pauses);
             control::check_replication(&mut host.core, &mut host.mesh, txns, &mut self.pauses);
-            self.switcher.advance(&mut host.core, &host.mesh, txns);
+            self.switcher.advance(&mut host.core, &host.mesh);
         }
         host.run_due_jobs();
         if self.balancer.is_shifting() {
@@ -219,7 +219,7 @@ impl Engine {
         client_budget::evict_stuck(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         self.balancer.balance(&self.host.core.view, &mut self.host.core.connections);
         self.switcher.measure(&self.host.core.view, &self.host.core.counters);
-        self.txns.free_stream_of_segments(&mut self.host);
+        self.txns.free_stream_of_segments(&self.host.core.view);
         if self.host.core.view.id() == ShardId::FIRST {
             saves::check_appending(&self.host.core.view, &mut self.host.core.requests, &mut self.host.mesh, &mut self.txns);
             saves::check_save_points(&self.host.core.view, &mut self.host.core.requests);

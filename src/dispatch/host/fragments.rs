@@ -94,7 +94,7 @@ impl Host {
         }
     }
 
-    /// Gives the stream the commands that were divided among the shards.
+    /// Gives the order the commands that were divided among the shards.
     #[inline]
     pub(super) fn add_undivided(&mut self, Batch { terms, undivided, undivided_steps, .. }: &Batch) {
         if !undivided.is_empty() {

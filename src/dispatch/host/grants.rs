@@ -8,7 +8,7 @@ use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::batch::{FragmentEnd, Item};
 use crate::dispatch::mesh::message::{Answer, MeshRequest};
 use crate::dispatch::mesh::replies::Replies;
-use crate::dispatch::mesh::transfer::{Acquire, Entries, Grant, Granted, LogSwitch, Release, Returned, Scope};
+use crate::dispatch::mesh::transfer::{Acquire, Entries, Grant, Granted, Release, Returned, Scope};
 use crate::dispatch::queue::Work;
 use crate::dispatch::upkeep::evict;
 use crate::dispatch::{invalidate, publish};
@@ -19,7 +19,7 @@ use kvshard::{Error, Shard, ShardId};
 impl Host {
     /// Queues work, and runs it if it need not wait.
     pub(crate) fn queue_work(&mut self, work: Work) {
-        self.begin_wait(work.followed_write());
+        self.begin_wait(work.is_followed_write());
         self.queue.push(&mut self.core.store, &mut self.core.counters, &self.core.view.time, work);
         self.grant_locks();
     }
@@ -30,7 +30,7 @@ impl Host {
             return;
         }
         while let Some((ticket, work)) = self.queue.next_granted(&mut self.core.store, &self.mesh) {
-            self.end_wait(work.followed_write());
+            self.end_wait(work.is_followed_write());
             match work {
                 Work::Command { item, args } => {
                     let mut replies = self.begin_granted(ticket, &item);
@@ -62,7 +62,7 @@ impl Host {
     /// The next script whose locks have become free. The caller runs it, and then calls [`Host::end_granted_script`].
     pub(crate) fn begin_granted_script(&mut self) -> Option<(Item, ArgsBuf, Box<Replies>)> {
         let (ticket, item, args) = self.queue.next_script(&mut self.core.store, &self.mesh)?;
-        self.end_wait(item.followed_write());
+        self.end_wait(item.is_followed_write());
         let replies = self.begin_granted(ticket, &item);
         self.is_granting = true;
         self.runs_late = !item.is_barrier && !self.queue.locks().is_quiet();
@@ -120,7 +120,7 @@ impl Host {
     /// Ends work that does not get its locks. A job runs without them. `error`: `None` for a barrier that may come again.
     #[cold]
     fn reject(&mut self, work: Work, error: Option<&Error>) {
-        self.end_wait(work.followed_write());
+        self.end_wait(work.is_followed_write());
         match work {
             Work::Command { item, .. } => {
                 let mut replies = Box::new(Replies::default());
@@ -195,19 +195,7 @@ impl Host {
     }
 
     /// Takes back the keys or the shard from a transaction, and runs the work that waited for them.
-    pub(crate) fn release(&mut self, mut release: Release) {
-        if let Returned::Shard { log_switch, .. } = &mut release.returned
-            && let Some(log_switch) = log_switch.take()
-        {
-            let segment = match log_switch {
-                LogSwitch::To(segment) => Some(*segment),
-                LogSwitch::Off => None,
-            };
-            self.core.journal.log.switch(segment, self.core.view.config().aof_timestamp_enabled);
-        }
-        if let Some(record) = release.record.take() {
-            self.core.journal.log_transaction(&self.core.view, &mut self.core.store, &record);
-        }
+    pub(crate) fn release(&mut self, release: Release) {
         let is_shard_back = matches!(release.returned, Returned::Shard { freeze: None, .. });
         for Release { ticket, returned, confirm, .. } in self.queue.due_releases(release) {
             self.put_back(ticket, returned);
@@ -227,7 +215,7 @@ impl Host {
     /// Puts back what a transaction has returned, and unlocks it.
     fn put_back(&mut self, ticket: Ticket, returned: Returned) {
         match returned {
-            Returned::Shard { shard, freeze, .. } => {
+            Returned::Shard { shard, freeze } => {
                 self.core.shard_returned(shard);
                 self.end_script();
                 self.end_run();

@@ -33,6 +33,7 @@ use crate::dispatch::upkeep::reclaim::Reclaimer;
 use crate::dispatch::upkeep::snapshot::CutStream;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::dispatch::{invalidate, upkeep};
+use crate::exchange::commit::Notice;
 use crate::observe::clock::SteadyMs;
 use kvshard::rope::Rope;
 use kvshard::{Error, Shard, ShardId};
@@ -143,7 +144,8 @@ impl Host {
                 drop(written);
             }
             MeshRequest::Mark(mark, checkpoint) => {
-                self.core.journal.mark_at_marker(mark, checkpoint.map(|checkpoint| *checkpoint))
+                self.core.journal.add_notice(Notice::Mark(mark, checkpoint.map(|checkpoint| *checkpoint)));
+                self.core.journal.note_barrier();
             }
             MeshRequest::Marker(marker) => self.end_part(marker),
             MeshRequest::Errand(errand) => {

@@ -1,12 +1,10 @@
 //! The host's side of the [one order](crate::exchange::commit): the ranks of its work, its posts, and its parts of places.
 
 use super::Host;
-use crate::core::journal::Overtaken;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::Placing;
 use crate::exchange::commit::{Marker, PlaceNeed};
 use kvreplication::merge::{Rank, RunKind};
-use std::sync::atomic::Ordering;
 
 #[derive(Default)]
 pub(super) struct Ranking {
@@ -15,7 +13,8 @@ pub(super) struct Ranking {
     /// The rank of what the core does by itself: its own clients' commands, expiry, eviction. It follows `arrived`, but stays
     /// ahead of a barrier that waits.
     own: Rank,
-    overtaken: Overtaken,
+    /// How many writes wait here whose successors may have run elsewhere.
+    overtaken: usize,
     /// A script has the shard, and counts as overtaken.
     has_script: bool,
     /// The transactions that hold keys here, and count as overtaken.
@@ -51,85 +50,81 @@ impl Host {
         self.core.journal.begin_run(&self.core.store, self.ranking.own, RunKind::OnShard);
     }
 
-    /// Counts work that has to wait, although its client's later commands go on. `writes`: `None` for other work.
-    pub(super) fn begin_wait(&mut self, writes: Option<bool>) {
-        self.ranking.overtaken.all += usize::from(writes.is_some());
-        self.ranking.overtaken.writes += usize::from(writes == Some(true));
+    /// Counts work that has to wait, if it is a write whose client's later commands go on.
+    pub(super) fn begin_wait(&mut self, is_followed_write: bool) {
+        self.ranking.overtaken += usize::from(is_followed_write);
     }
 
-    pub(super) fn end_wait(&mut self, writes: Option<bool>) {
-        self.ranking.overtaken.all -= usize::from(writes.is_some());
-        self.ranking.overtaken.writes -= usize::from(writes == Some(true));
+    pub(super) fn end_wait(&mut self, is_followed_write: bool) {
+        self.ranking.overtaken -= usize::from(is_followed_write);
     }
 
     /// Keeps the core open until the shard is back from a script, whose client goes on meanwhile.
     pub(crate) fn await_script(&mut self) {
         if self.core.store.shard().is_none() && !std::mem::replace(&mut self.ranking.has_script, true) {
-            self.begin_wait(Some(true));
+            self.begin_wait(true);
         }
     }
 
     pub(super) fn end_script(&mut self) {
         if std::mem::take(&mut self.ranking.has_script) {
-            self.end_wait(Some(true));
+            self.end_wait(true);
         }
     }
 
     /// Keeps the core open until a transaction has returned its keys, as its client goes on meanwhile.
     pub(super) fn await_release(&mut self, ticket: Ticket) {
         self.ranking.followed.push(ticket);
-        self.begin_wait(Some(true));
+        self.begin_wait(true);
     }
 
     pub(super) fn end_await_release(&mut self, ticket: Ticket) {
         if let Some(at) = self.ranking.followed.iter().position(|followed| *followed == ticket) {
             self.ranking.followed.swap_remove(at);
-            self.end_wait(Some(true));
+            self.end_wait(true);
         }
     }
 
     pub(crate) fn end_part(&mut self, marker: Marker) {
-        self.core.journal.end_part(&self.core.view, &mut self.core.store, marker, self.ranking.overtaken);
+        self.core.journal.end_part(&self.core.view, &mut self.core.store, marker, self.ranking.overtaken > 0);
     }
 
     /// Whether something has to be posted, or the order has to hear of something.
     #[inline]
     pub(crate) fn has_outgoing(&self) -> bool {
-        self.mesh.has_outgoing() || self.core.journal.has_news() || self.need() != PlaceNeed::None
+        self.mesh.has_outgoing() || self.core.journal.has_news(&self.core.view) || self.need() != PlaceNeed::None
     }
 
     #[inline]
     fn need(&self) -> PlaceNeed {
-        self.core.journal.need(&self.core.store, self.ranking.overtaken)
+        self.core.journal.need(&self.core.store, self.ranking.overtaken > 0)
     }
 
     /// Posts the requests and grants. What this core has done so far has its place afterwards.
     pub(crate) fn post_requests(&mut self) {
         self.core.seal();
         let view = &self.core.view;
-        let persistence = &view.node().persistence;
-        // At the start, the cores get their segments one by one.
-        let has_log = persistence.logging.load(Ordering::Acquire)
-            && !(self.core.journal.log.is_closed() && persistence.phase().is_loading());
-        let placing = Placing {
-            order: &view.node().order,
-            own: self.need(),
-            is_kept: has_log || view.is_feeding() || view.config().appendonly,
-            is_logged: has_log && view.node().cores > 1,
-        };
+        let is_kept = view.keeps_effects() || view.config().appendonly;
+        let placing = Placing { order: &view.node().order, own: self.need(), is_kept };
         if let Some(marker) = self.mesh.post_requests(placing) {
             self.end_part(marker);
         }
     }
 
-    /// Delivers this core's parts, posts all messages, and frees the output that is committed. Call this after the log was written.
+    /// Delivers this core's parts, and appends the windows that these complete to its log.
+    #[inline]
+    pub(crate) fn deliver(&mut self) {
+        for core in self.core.journal.deliver(&self.core.view) {
+            self.mesh.rouse(core);
+        }
+    }
+
+    /// Delivers this core's windows, posts all messages, and frees the output that is committed. Call this after the log was written.
     pub(crate) fn post_all(&mut self) {
         if self.need() != PlaceNeed::None {
             self.post_requests();
         }
-        for core in self.core.journal.deliver(&self.core.view) {
-            self.mesh.rouse(core);
-        }
+        self.deliver();
         self.mesh.release_answers();
         self.post_requests();
         self.log.poll(&mut self.core);

@@ -49,6 +49,7 @@ impl Host {
         self.evictor.replace_allowance(own);
         self.send_invalidations();
         self.post_requests();
+        self.deliver();
     }
 
     /// Sends the answers, after the thief has written what it can of the log. False: the core has to wake up.

@@ -6,7 +6,7 @@ pub(crate) mod scan;
 
 use crate::core::registry::{FILLS, Plan, Registered};
 use crate::core::scripts::KEYS_AT;
-use kvshard::command::{KeyUse, Split, key_uses, used_keys};
+use kvshard::command::{KeyUse, key_uses, used_keys};
 use kvshard::keyspace::links::{KnownLinks, Link, LinkedKey};
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{Key, KeyHasher, waiters};
@@ -240,17 +240,4 @@ pub(crate) fn is_harmless(command: &Registered) -> bool {
 #[inline]
 pub(crate) fn is_search(command: &Registered) -> bool {
     command.spec.group == Group::Search && command.flags().has(Flags::READONLY)
-}
-
-/// Whether a command affects every shard's keys. It must be logged in new segments, which load after all existing ones: a FLUSHALL
-/// in one segment would otherwise delete, or miss, keys from the others.
-pub(crate) fn flushes(command: &'static Registered) -> bool {
-    // No command in a file depends on the function libraries.
-    (is_about_node(command) && command.spec.group != Group::Scripting)
-        || (matches!(command.plan, Plan::AllShards(_)) && command.flags().has(Flags::WRITE))
-}
-
-/// Whether a command gives the value of its first key to its second key.
-pub(crate) fn may_move(command: &Registered) -> bool {
-    matches!(command.spec.split, Split::Moves)
 }

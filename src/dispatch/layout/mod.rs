@@ -3,9 +3,9 @@
 //! Every core measures its work. The first one asks the [`policy`], and leads the way to a [`switch`]:
 //!
 //! ```text
-//! Idle ─▶ AwaitingSegments ─▶ Idle ─▶ Draining ─▶ switch
-//!                               ▲         │
-//!                               └─────────┘ some work takes too long
+//! Idle ─▶ Draining ─▶ switch
+//!   ▲         │
+//!   └─────────┘ some work takes too long
 //! ```
 
 pub(crate) mod entanglement;
@@ -15,14 +15,12 @@ mod switch;
 use super::clients::balance;
 use super::host::Host;
 use super::mesh::Mesh;
-use super::txn::Transactions;
 use crate::core::Core;
 use crate::core::counters::Counters;
 use crate::core::layout::Workload;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::outlook::{Outlook, SHORT_SLEEP};
-use crate::exchange::durability::Segment;
 use crate::exchange::phase::Phase;
 use crate::observe::clock::thread_cpu_nanos;
 use crate::observe::log;
@@ -50,21 +48,10 @@ pub(crate) struct Switcher {
     policy: Policy,
     /// What the policy has chosen.
     prefers_merged: bool,
-    stage: Stage,
-    /// The segments that the next switch begins.
-    segments: Vec<Segment>,
+    /// Until when the cores may drain. `None`: they do not.
+    draining_until_nanos: Option<u64>,
     failures: u32,
     retry_nanos: u64,
-}
-
-#[derive(Default, PartialEq, Eq)]
-enum Stage {
-    #[default]
-    Idle,
-    AwaitingSegments,
-    Draining {
-        until_nanos: u64,
-    },
 }
 
 impl Switcher {
@@ -87,13 +74,11 @@ impl Switcher {
             self.policy = Policy::default();
             self.prefers_merged = is_merged;
         } else if view.id() == ShardId::FIRST && self.prefers_merged == is_merged && !view.is_loading() {
-            let files = if view.is_logging() { view.node().persistence.aof().settled.files } else { 0 };
             self.prefers_merged ^= self.policy.wants_switch(&Measurement {
                 is_merged,
                 workload: view.node().layout.workload(),
                 cpus: view.node().layout.cpus(),
                 first_load_percent: balance::load_of(view.node(), view.id()),
-                segment_sets: (files / view.node().cores).min(view.node().layout.switches() as usize),
             });
         }
     }
@@ -110,7 +95,7 @@ impl Switcher {
 
     /// Takes the next step towards the wanted layout. The first core calls this in every turn.
     #[inline]
-    pub(crate) fn advance(&mut self, core: &mut Core, mesh: &Mesh, txns: &mut Transactions) {
+    pub(crate) fn advance(&mut self, core: &mut Core, mesh: &Mesh) {
         #[cfg(test)]
         if core.view.node().layout.is_to_switch.swap(false, std::sync::atomic::Ordering::Relaxed) {
             self.prefers_merged = !core.view.hasher().is_merged();
@@ -120,47 +105,31 @@ impl Switcher {
             MergeShards::Auto => self.prefers_merged,
             choice => choice == MergeShards::Yes,
         };
-        match self.stage {
-            Stage::Idle if wants_merged != core.view.hasher().is_merged() => self.prepare(core, mesh, txns),
-            Stage::Draining { until_nanos } if core.view.time.last_stamp() > until_nanos => self.give_up(core, mesh),
+        match self.draining_until_nanos {
+            None if wants_merged != core.view.hasher().is_merged() => self.prepare(core, mesh),
+            Some(until_nanos) if core.view.time.last_stamp() > until_nanos => self.give_up(core, mesh),
             _ => {}
         }
     }
 
     #[cold]
-    fn prepare(&mut self, core: &mut Core, mesh: &Mesh, txns: &mut Transactions) {
+    fn prepare(&mut self, core: &mut Core, mesh: &Mesh) {
         if core.view.time.last_stamp() < self.retry_nanos || !is_possible(&core.view, &core.store) {
             return;
         }
-        if !switch::are_right(&core.view, &self.segments) {
-            self.segments.clear();
-        }
-        if core.view.is_logging() && self.segments.is_empty() {
-            self.stage = Stage::AwaitingSegments;
-            return txns.order_for_layout(&core.view);
-        }
-        self.stage =
-            Stage::Draining { until_nanos: core.view.time.last_stamp() + (DRAIN_NANOS << self.failures.min(DRAIN_DOUBLINGS)) };
+        self.draining_until_nanos = Some(core.view.time.last_stamp() + (DRAIN_NANOS << self.failures.min(DRAIN_DOUBLINGS)));
         set_draining(core, mesh, true);
     }
 
-    /// `None`: the coordinator could not create them.
-    pub(crate) fn segments_opened(&mut self, core: &mut Core, mesh: &Mesh, segments: Option<Vec<Segment>>) {
-        let Some(segments) = segments else { return self.give_up(core, mesh) };
-        self.segments = segments;
-        self.stage = Stage::Idle;
-        core.requests.is_turn_due = true;
-    }
-
-    /// Switches, unless a message or a change of the log has come in between. `hosts`: all, in order, of cores that are at rest.
+    /// Switches, unless a message has come in between. `hosts`: all, in order, of cores that are at rest.
     pub(crate) fn try_switch(&mut self, hosts: &mut [&mut Host]) {
         let node = hosts[0].core.view.node().clone();
         let mut partition = node.layout.lock();
-        if !switch::are_right(&hosts[0].core.view, &self.segments) || !is_possible(&hosts[0].core.view, &hosts[0].core.store) {
+        if !is_possible(&hosts[0].core.view, &hosts[0].core.store) {
             return self.give_up(&mut hosts[0].core, &hosts[0].mesh);
         }
         if hosts.iter().all(|host| host.outlook().is_at_rest()) {
-            switch::switch(hosts, std::mem::take(&mut self.segments));
+            switch::switch(hosts);
             *partition = partition.merged(hosts[0].core.view.hasher().is_merged());
             node.layout.count_switch();
             log::notice(if partition.is_merged() {
@@ -168,7 +137,7 @@ impl Switcher {
             } else {
                 "Split the shards among the cores."
             });
-            self.stage = Stage::Idle;
+            self.draining_until_nanos = None;
             self.failures = 0;
             set_draining(&mut hosts[0].core, &hosts[0].mesh, false);
         }
@@ -178,7 +147,7 @@ impl Switcher {
     fn give_up(&mut self, core: &mut Core, mesh: &Mesh) {
         self.retry_nanos = core.view.time.last_stamp() + (RETRY_NANOS << self.failures.min(RETRY_DOUBLINGS));
         self.failures += 1;
-        self.stage = Stage::Idle;
+        self.draining_until_nanos = None;
         set_draining(core, mesh, false);
     }
 }

@@ -37,8 +37,6 @@ pub(crate) struct Measurement {
     /// How many cores can have a CPU at once.
     pub cpus: usize,
     pub first_load_percent: u64,
-    /// At most how many sets of segments in the append-only directory were begun by switches.
-    pub segment_sets: usize,
 }
 
 #[derive(Default)]
@@ -65,8 +63,7 @@ impl Measurement {
     fn lasting_for_switch(&self) -> Option<usize> {
         if !self.is_merged {
             let is_carried = self.workload.cpu < CARRIED_CPUS_MAX || self.speed_up_of_split() < 1.0;
-            // Bursts must not pile up files in a node that never rewrites them.
-            (self.is_entangled(1.0) && is_carried).then_some(LASTING + (self.segment_sets / 8).pow(2))
+            (self.is_entangled(1.0) && is_carried).then_some(LASTING)
         } else if self.first_load_percent >= FULL_PERCENT && self.speed_up_of_split() >= SPEED_UP_MIN {
             Some(LASTING)
         } else {
@@ -119,7 +116,6 @@ mod tests {
                 workload: mix.iter().fold(Workload::default(), add),
                 cpus,
                 first_load_percent: 0,
-                segment_sets: switches.len(),
             };
             now.first_load_percent = (100.0 * now.work_seconds()) as u64;
             switches.extend(policy.wants_switch(&now).then_some(tenth));
@@ -159,11 +155,5 @@ mod tests {
     #[test]
     fn a_core_gets_no_more_than_it_can_carry() {
         assert_eq!(switches(16, &[(&[(LMOVE, 1e6)], 600)]), [0; 0]);
-    }
-
-    #[test]
-    fn bursts_cannot_pile_up_files() {
-        let burst: [Phase<'_>; 2] = [(&[(LMOVE, 300.0)], 20), (&[], 20)];
-        assert_eq!(switches(8, &burst.repeat(900)).len(), 40);
     }
 }

@@ -1,29 +1,16 @@
 //! The switch itself: one thread has the hosts of all cores, and nothing is under way between them.
 
 use crate::core::search;
-use crate::core::view::CoreView;
 use crate::dispatch::clients::blocked;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::slice::Slice;
 use crate::dispatch::upkeep::evict;
-use crate::exchange::durability::Segment;
 use kvshard::keyspace::layout;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Whether `segments` are what a switch needs now: none without a log, and otherwise a set that is loaded after the present one.
-pub(crate) fn are_right(view: &CoreView, segments: &[Segment]) -> bool {
-    match segments.first() {
-        None => !view.is_logging(),
-        Some(first) => view.is_logging() && view.node().persistence.segments().iter().all(|present| *present < first.seq),
-    }
-}
-
 /// Merges the shards, or splits them if they are merged.
-pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
+pub(crate) fn switch(hosts: &mut [&mut Host]) {
     let node = hosts[0].core.view.node().clone();
-    if !segments.is_empty() {
-        begin_segments(hosts, segments);
-    }
     let mut shards: Vec<_> = hosts.iter_mut().map(|host| host.core.store.shard_mut().expect("it is at rest")).collect();
     match shards[0].hasher.is_merged() {
         true => layout::split(&mut shards),
@@ -40,13 +27,5 @@ pub(crate) fn switch(hosts: &mut [&mut Host], segments: Vec<Segment>) {
         host.slice = Slice::new(host.core.view.has_all_keys());
         blocked::follow_layout(&host.core.view, &mut host.core.connections);
         evict::publish_candidate(&host.core.view, &host.core.store);
-    }
-}
-
-/// A key's later changes go to another core's log, so they must be loaded after all present segments.
-fn begin_segments(hosts: &mut [&mut Host], segments: Vec<Segment>) {
-    hosts[0].core.view.node().persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
-    for (host, segment) in hosts.iter_mut().zip(segments) {
-        host.core.journal.log.switch(Some(segment), host.core.view.config().aof_timestamp_enabled);
     }
 }

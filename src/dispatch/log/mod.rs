@@ -3,9 +3,7 @@
 //! A reply may show any change that has a place, so it leaves when the last such place is committed. Only the core with the socket
 //! holds anything back: answers and messages between cores leave at once, and no core blocks.
 
-pub(crate) mod effects;
 mod holding;
-pub(crate) mod large_move;
 
 use crate::core::Core;
 use crate::core::connections::Connections;
@@ -20,7 +18,7 @@ use crate::exchange::peers::ToPeers;
 use crate::observe::clock::SteadyMs;
 use crate::observe::watchdog;
 use crate::observe::{events, log};
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use holding::Holding;
 use kvconfig::structures::os_reason;
 use kvconfig::values::AppendFsync;
@@ -43,7 +41,7 @@ impl LogWriter {
 
     #[inline]
     pub(crate) fn outlook(&self, log: &Log) -> Outlook {
-        Outlook::UNDER_WAY.when(log.is_pending() || log.has_parts() || log.is_failing() || !self.is_at_rest())
+        Outlook::UNDER_WAY.when(log.is_pending() || log.has_windows() || log.is_failing() || !self.is_at_rest())
             | Outlook::OWN_THREAD.when(!log.is_idle(false) || log.is_failing())
             | Outlook::due_in_if_any(log.rest())
     }
@@ -74,14 +72,14 @@ impl LogWriter {
     /// announced its sleep.
     #[inline]
     pub(crate) fn may_sleep(&self, view: &CoreView) -> bool {
-        self.holding.awaited().is_none_or(|place| view.node().order.wake_at(view.id(), place))
+        let order = &view.node().order;
+        !order.has_tasks(view.id()) && self.holding.awaited().is_none_or(|place| order.wake_at(view.id(), place))
     }
 
     // ---- the disk ----
 
     /// The next write or fsync for the log, if any.
     pub(crate) fn next_operation(&mut self, core: &mut Core, mesh: &mut Mesh, flush: bool) -> Option<LogOperation> {
-        core.seal();
         if core.journal.log.doubtful().is_some() {
             self.check_new_base(core, mesh);
         }
@@ -119,7 +117,6 @@ impl LogWriter {
 
     /// The next write for the log, if a thread can do it without this core's ring.
     pub(crate) fn next_direct_write(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<LogOperation> {
-        core.seal();
         core.journal.log.has_direct_write(core.view.config().appendfsync).then(|| self.next_operation(core, mesh, false))?
     }
 

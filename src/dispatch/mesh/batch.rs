@@ -220,10 +220,10 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// Whether the command may write, if it is followed.
+    /// Whether the command may write, and is followed.
     #[inline]
-    pub(crate) fn followed_write(&self) -> Option<bool> {
-        self.is_followed.then(|| self.command.flags().any(MAY_WRITE))
+    pub(crate) fn is_followed_write(&self) -> bool {
+        self.is_followed && self.command.flags().any(MAY_WRITE)
     }
 }
 
@@ -454,9 +454,9 @@ impl Batch {
         LockRequest::Keys(ids)
     }
 
-    /// For such a batch: whether it writes, if later commands can overtake it on other shards.
-    pub(crate) fn followed_write(&self) -> Option<bool> {
-        self.shares[0].run.is_followed.then(|| self.fragments[0].writes)
+    /// For such a batch: whether it writes, and later commands can overtake it on other shards.
+    pub(crate) fn is_followed_write(&self) -> bool {
+        self.shares[0].run.is_followed && self.fragments[0].writes
     }
 
     /// For such a batch: whether the shard may refuse it although other shards run theirs.

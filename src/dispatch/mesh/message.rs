@@ -52,7 +52,7 @@ pub(crate) enum MeshRequest {
     /// The sender has consumed so many more bytes of this core's replies.
     Consumed(usize),
     /// A core's message to itself, ahead of a transaction's releases: the transaction's effects for the replication stream.
-    Record(Rank, Arc<Effects>, Option<Box<WrittenKeys>>),
+    Record(Rank, Box<Effects>, Option<Box<WrittenKeys>>),
     /// The log is to get a mark at the end of this place.
     Mark(Arc<Mark>, Option<Box<Checkpoint>>),
     /// Ends the work of a place.
@@ -218,8 +218,6 @@ pub(crate) enum Event {
     Replied { caller: Caller, reply: Vec<u8> },
     /// A connection has ended, whose client has watched these keys.
     Disconnected { client: ClientId, watched: Vec<(usize, Box<[u8]>)> },
-    /// The segments for a switch of the [layout](crate::dispatch::layout). `None`: they could not be created.
-    LayoutSegments(Option<Vec<crate::exchange::durability::Segment>>),
     /// A node command from a file or from the primary has failed.
     ReplayFailed { index: ConnectionId, command: &'static Registered, reply: Vec<u8> },
 }

@@ -64,8 +64,6 @@ pub(crate) struct Placing<'a> {
     pub own: PlaceNeed,
     /// The node keeps effects, so work for other shards needs places.
     pub is_kept: bool,
-    /// The segments note places.
-    pub is_logged: bool,
 }
 
 /// A core's incoming messages, and the means to wake it. Each mailbox has its own cache lines.
@@ -648,7 +646,7 @@ fn place(
     if participants == 0 {
         return None;
     }
-    let marker = placing.order.take_place(own, participants, need, placing.is_logged);
+    let marker = placing.order.take_place(own, participants, need);
     for target in targets.iter_mut().filter(|target| target.has_work && !(is_at_once && target.sleeper.core == own)) {
         target.queue.push_back(Envelope { from: own, post, message: Message::Request(MeshRequest::Marker(marker)) });
     }
@@ -666,7 +664,7 @@ mod tests {
     }
 
     fn post(mesh: &mut Mesh, order: &CommitOrder) {
-        assert!(mesh.post_requests(Placing { order, own: PlaceNeed::None, is_kept: false, is_logged: false }).is_none());
+        assert!(mesh.post_requests(Placing { order, own: PlaceNeed::None, is_kept: false }).is_none());
     }
 
     /// Real threads post transactions to all mailboxes at once.

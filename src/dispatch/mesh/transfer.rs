@@ -4,7 +4,6 @@
 
 use super::pending::PendingId;
 use crate::dispatch::locks::Ticket;
-use crate::exchange::durability::Segment;
 use hashbrown::HashSet;
 use kvreplication::merge::Rank;
 use kvshard::keyspace::journal::Journal;
@@ -13,7 +12,7 @@ use kvshard::keyspace::tracking::Note;
 use kvshard::keyspace::waiters::{DbKey, GrantedWaiters, Waiter};
 use kvshard::keyspace::{ClientId, Key, KeyHasher, KeyName, OwnedEntry};
 use kvshard::shard::Change;
-use kvshard::{Effects, Shard, ShardId};
+use kvshard::{Shard, ShardId};
 use std::sync::Arc;
 
 /// What a transaction locks, by shard, in the order of the shards.
@@ -135,8 +134,6 @@ impl Entries {
 pub(crate) struct Release {
     pub ticket: Ticket,
     pub returned: Returned,
-    /// What the shard has to log, if anything.
-    pub record: Option<Arc<Effects>>,
     /// The transaction to notify once this shard has sent its invalidations.
     pub confirm: Option<PendingId>,
 }
@@ -148,8 +145,6 @@ pub(crate) enum Returned {
         shard: Box<Shard>,
         /// Number of the last save (before shutdown) during which the shard stays claimed. `None`: the shard is unlocked.
         freeze: Option<u32>,
-        /// Switches the shard's log to a new segment, or off. `None`: no change.
-        log_switch: Option<LogSwitch>,
     },
 }
 
@@ -175,23 +170,17 @@ impl ReturnedEntries {
     }
 }
 
-/// Where a shard's effects are logged from now on.
-pub(crate) enum LogSwitch {
-    To(Box<Segment>),
-    Off,
-}
-
 impl Release {
-    /// A release that logs nothing, and that nobody waits for.
+    /// A release that nobody waits for.
     pub(crate) fn new(ticket: Ticket, returned: Returned) -> Self {
-        Release { ticket, returned, record: None, confirm: None }
+        Release { ticket, returned, confirm: None }
     }
 
     /// Gives back what was granted, unchanged.
     pub(crate) fn untouched(ticket: Ticket, granted: Granted) -> Self {
         let returned = match granted {
             Granted::Entries { entries, .. } => Returned::Entries(ReturnedEntries { entries, ..Default::default() }),
-            Granted::Shard(shard) => Returned::Shard { shard, freeze: None, log_switch: None },
+            Granted::Shard(shard) => Returned::Shard { shard, freeze: None },
         };
         Release::new(ticket, returned)
     }

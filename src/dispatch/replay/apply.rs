@@ -5,8 +5,7 @@
 //! still be outstanding. A part counts as applied when all its commands have completed, and is then reported to the peers
 //! executor.
 //!
-//! A save needs the stream offset of its cut, so it pauses the stream between two parts until the cut is made. A part whose flush
-//! waits for a rewrite cannot end, so that cut is made within it, and has no offset.
+//! A save needs the stream offset of its cut, so it pauses the stream between two parts until the cut is made.
 
 use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
@@ -21,7 +20,6 @@ use crate::dispatch::group::{Stretch, divide};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::outlook::Outlook;
-use crate::dispatch::txn::Transactions;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Mark;
@@ -146,7 +144,7 @@ impl Applier {
         self.queue.push_back((QueuedPart::Mark(mark, checkpoint), 0));
     }
 
-    /// Posts the mark that is due. All cores place it at the end of one place.
+    /// Posts the mark that is due. All cores place it behind one window.
     fn place_mark(&mut self, Core { view, journal, .. }: &Core, mesh: &mut Mesh) -> bool {
         let Some((QueuedPart::Mark(mark, checkpoint), _)) =
             self.queue.front().filter(|_| self.is_between_parts() && !self.awaits_mark(journal))
@@ -155,9 +153,7 @@ impl Applier {
         };
         let replication = &view.node().replication;
         let is_valid = replication.is_replica() && !replication.has_gap.load(Ordering::Acquire);
-        for core in ShardId::all(view.node().cores) {
-            mesh.request(core, MeshRequest::Mark(mark.clone(), checkpoint.filter(|_| is_valid).map(Box::new)));
-        }
+        mesh.request(view.id(), MeshRequest::Mark(mark.clone(), checkpoint.filter(|_| is_valid).map(Box::new)));
         mesh.require_place();
         self.marks_posted = journal.marks_taken() + 1;
         self.queue.pop_front();
@@ -201,7 +197,6 @@ impl Applier {
         core: &mut Core,
         mesh: &mut Mesh,
         spiller: &mut Spiller,
-        txns: &Transactions,
     ) -> (bool, Option<(ConnectionId, Stretch)>) {
         let is_held = core.view.id() == ShardId::FIRST && core.view.node().replication.stream_holds.load(Ordering::Acquire) > 0;
         if self.is_empty() && !is_held {
@@ -209,9 +204,7 @@ impl Applier {
         }
         let awaits_tier = spiller.holds_writers(&core.view);
         let (has_advanced, next) = self.apply_parts(core, is_held, mesh.is_full(), awaits_tier);
-        let node = core.view.node();
-        let has_stopped = self.is_between_parts() || (txns.awaits_rewrite() && node.persistence.phase() == Phase::Serving);
-        node.replication.is_stream_held.store(is_held && has_stopped, Ordering::Release);
+        core.view.node().replication.is_stream_held.store(is_held && self.is_between_parts(), Ordering::Release);
         (self.place_mark(core, mesh) || has_advanced, next)
     }
 

@@ -174,7 +174,11 @@ impl Loader {
             && match load {
                 // The files to load may need data that the log has not written yet. And a cancelled transaction returns the keys
                 // that it was granted from this shard; they must not end up in the loaded data.
-                Load::Begin(_) => queue.has_all_entries() && core.journal.log_is_written(&core.view, &mut core.store),
+                Load::Begin(_) => {
+                    queue.has_all_entries()
+                        && core.journal.are_changes_appended(&core.view, &mut core.store)
+                        && core.journal.log.is_idle(false)
+                }
                 _ if self.is_held_back => false,
                 Load::Records { .. } | Load::Decoded { .. } | Load::StreamNodes(..) => true,
                 _ => self.client_is_idle(&core.connections, load),

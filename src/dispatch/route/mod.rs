@@ -18,7 +18,7 @@ use crate::core::scripts::ScriptCall;
 use crate::core::view::CoreView;
 use decide::{ClientFacts, CoreFacts, Shape, Task};
 use kvshard::command::Group;
-use kvshard::command::KeyUse;
+use kvshard::command::{KeyAccess, KeyUse};
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::settings::NotifyFlags;
@@ -245,10 +245,12 @@ impl Router<'_> {
         Shape { target: if is_own { Target::One(own) } else { several }, kind: (!is_solo).then_some(kind), writes, is_free }
     }
 
-    /// The kind of group for a command that needs keys of several shards together. One that may turn out to
-    /// [move a large value](crate::dispatch::log::large_move) has to be able to ask again.
+    /// The kind of group for a command that needs keys of several shards together. A group of [`GroupKind::Keys`] never yields, so
+    /// the copies that it makes of cold values could outgrow the memory before the tier takes any.
     fn kind_that_locks(&self, command: &Registered) -> GroupKind {
-        if keys::may_move(command) && self.core.view.has_segments() { GroupKind::Scripts } else { GroupKind::Keys }
+        let has_key = |access| command.spec.keys.iter().any(|key| key.access.has(access));
+        let copies = self.core.view.settings().is_tiered && has_key(KeyAccess::RO) && has_key(KeyAccess::OW);
+        if copies { GroupKind::Scripts } else { GroupKind::Keys }
     }
 
     /// Whether a transaction on this core's shard need not wait for a lock or for a save.

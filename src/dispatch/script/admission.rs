@@ -1,7 +1,7 @@
 //! Checks whether a script may run, and which commands it may run, with the rules and error messages of Redis.
 
 use super::calls::NOT_FROM_SCRIPTS;
-use super::{Rules, Running, ScriptRunner, Stop};
+use super::{Rules, Running, ScriptRunner};
 use crate::acl::Context;
 use crate::core::Core;
 use crate::core::connections::Connections;
@@ -14,7 +14,6 @@ use crate::dispatch::admission::gate::{self, OUT_OF_MEMORY};
 use crate::dispatch::admission::slots;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys;
-use crate::dispatch::log::large_move;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::{Job, MeshRequest};
 use crate::dispatch::workspace::Workspace;
@@ -237,26 +236,6 @@ pub(super) fn check_slots(
     let may_span = rules.flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::ALLOW_CROSS_SLOT_KEYS))
         || view.config().cluster_allow_cross_slot;
     if may_span || *rules.slot.get_or_insert(slot) == slot { Ok(()) } else { Err(CROSS_SLOT) }
-}
-
-/// How a script that holds all shards gets new segments, if this command is to be logged in such: see [`keys::flushes`].
-pub(super) fn for_segments(
-    view: &CoreView,
-    space: &Workspace,
-    rules: &Rules,
-    command: &'static Registered,
-    args: Args<'_>,
-) -> Option<Stop> {
-    if !space.lacks_new_segments(view) {
-        return None;
-    }
-    // A restart leaves the shards free while the files are created, but earlier writes can't be rolled back.
-    match !(rules.has_written || rules.has_published || rules.has_state || rules.is_in_exec) {
-        true => (keys::flushes(command)
-            || large_move::is_large(view, command, args, |key| space.value_in_shards(rules.session.db as usize, key)))
-        .then_some(Stop::Leaves),
-        false => keys::flushes(command).then_some(Stop::NeedsSegments),
-    }
 }
 
 /// Whether the script's user may run the command.

@@ -151,7 +151,7 @@ impl ScriptRunner {
                 return Err(error);
             }
             admission::check_slots(&host.core.view, &mut host.core.store, space, rules, command, args)?;
-            Ok(admission::for_segments(&host.core.view, space, rules, command, args).map_or(Ok(command), Err))
+            Ok(Ok(command))
         });
         let command = match admitted {
             Ok(Err(stop)) => return Some(stop),

@@ -40,7 +40,6 @@ use crate::core::view::CoreView;
 use crate::dispatch::host::Host;
 use crate::dispatch::keys::KeyHint;
 use crate::dispatch::locks::Ticket;
-use crate::dispatch::log::effects::{Savepoint, TxnLog};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::workspace::{Workplace, Workspace};
@@ -49,6 +48,7 @@ use crate::observe::slowlog::SlowEntry;
 use declared::KeySet;
 use kvconfig::Config;
 use kvscript::{Callable, Interpreter, ScriptFlags};
+use kvshard::Effects;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::tier::Fetches;
 use kvshard::undo::Undo;
@@ -86,14 +86,14 @@ pub(crate) struct Running {
     undo: Option<Undo>,
     tentative: Tentative,
     /// The state of its transaction's log and the number of changes in its scratch shard when it began.
-    savepoint: (Savepoint, usize),
+    savepoint: (usize, usize),
     /// The changes of all its commands.
     outcome: Outcome,
     began_nanos: u64,
     /// End of the current time slice, on the core's clock. `None`: the script has just yielded.
     until_nanos: Option<u64>,
 
-    /// The script's latest command has not run, as it waits for new segments or for the tier.
+    /// The script's latest command has not run, as it waits for the tier.
     repeats_call: bool,
     /// Those of its latest command.
     fetches: Fetches,
@@ -136,11 +136,9 @@ enum Stop {
     Slice,
     /// A node command needs answers from other cores.
     Asks(Box<Query>),
-    /// A command needs new segments, and the script cannot restart.
-    NeedsSegments,
     /// The script needs a key of its shard that others have locked, and must restart.
     MeetsLock,
-    /// The script needs keys or log segments that its workspace lacks, and must restart.
+    /// The script needs keys that its workspace lacks, and must restart.
     Leaves,
 }
 
@@ -168,19 +166,12 @@ pub(crate) struct Suspended {
 pub(crate) enum InTransaction {
     /// The reply is complete.
     Ended,
-    RolledBack(Restart),
+    /// It has to run again, with all shards.
+    RolledBack,
     /// The script has used up its time slice.
     Yields(Box<Running>),
     /// The script waits for [`Running::answer`].
     Asks(Box<Running>, Box<Query>),
-    /// The script waits for new segments, and then for [`Running::repeat_call`] or [`Running::answer`].
-    NeedsSegments(Box<Running>),
-}
-
-/// How a script that was rolled back has to run again.
-pub(crate) struct Restart {
-    /// See [`keys::flushes`](super::keys::flushes).
-    pub needs_segments: bool,
 }
 
 impl ScriptRunner {
@@ -295,9 +286,9 @@ impl ScriptRunner {
         running.rules.is_in_exec = is_in_exec;
         if let Workplace::Scratch(scratch) = &space.place {
             running.tentative.stats = scratch.stats;
-            running.savepoint = (space.log.as_ref().map(|log| log.savepoint()).unwrap_or_default(), scratch.recorded_len());
+            running.savepoint = (space.log.as_ref().map(|log| log.len()).unwrap_or_default(), scratch.recorded_len());
         }
-        space.log.iter_mut().filter(|_| !is_in_exec).for_each(TxnLog::begin);
+        space.log.iter_mut().filter(|_| !is_in_exec).for_each(Effects::begin);
         Ok(running)
     }
 
@@ -314,11 +305,6 @@ impl ScriptRunner {
         // A core supports only one suspended script. Scripts that hold whole shards exclude each other, so only they may suspend.
         let may_wait = !space.is_scratch();
         match stop {
-            Stop::NeedsSegments => {
-                running.rules.has_written = true;
-                self.note_long(&host.core.view, txn, &running, args, space);
-                InTransaction::NeedsSegments(running)
-            }
             Stop::Slice if may_wait => {
                 self.note_long(&host.core.view, txn, &running, args, space);
                 InTransaction::Yields(running)
@@ -331,14 +317,10 @@ impl ScriptRunner {
             }
             Stop::Ended | Stop::Slice | Stop::Asks(_) | Stop::MeetsLock | Stop::Leaves => {
                 self.end_long(&host.core.view, &host.mesh, txn);
-                space.log.iter_mut().filter(|_| !running.rules.is_in_exec).for_each(TxnLog::end);
+                space.log.iter_mut().filter(|_| !running.rules.is_in_exec).for_each(Effects::end);
                 if !matches!(stop, Stop::Ended) {
-                    return InTransaction::RolledBack(self.roll_back(
-                        &mut host.core.store,
-                        &mut host.core.counters,
-                        space,
-                        *running,
-                    ));
+                    self.roll_back(&mut host.core.store, &mut host.core.counters, space, *running);
+                    return InTransaction::RolledBack;
                 }
                 running.commit(&mut host.core.store, space);
                 let reply = self.end(host, *running, command, args);
@@ -452,9 +434,8 @@ impl ScriptRunner {
         reply
     }
 
-    /// Aborts a script, and rolls its changes back. One that holds all shards restarts only if it has not written, and only to get
-    /// new log segments.
-    fn roll_back(&mut self, store: &mut Store, counters: &mut Counters, space: &mut Workspace, mut running: Running) -> Restart {
+    /// Aborts a script, and rolls its changes back.
+    fn roll_back(&mut self, store: &mut Store, counters: &mut Counters, space: &mut Workspace, mut running: Running) {
         #[cfg(test)]
         {
             use crate::core::trace::{Event as Trace, tell};
@@ -465,7 +446,7 @@ impl ScriptRunner {
             match &mut space.place {
                 Workplace::Scratch(scratch) => {
                     scratch.truncate_recording(running.savepoint.1);
-                    space.log.iter_mut().for_each(|log| log.roll_back(&running.savepoint.0));
+                    space.log.iter_mut().for_each(|log| log.truncate(running.savepoint.0));
                 }
                 _ => drop(space.only_shard(store.shard_mut()).effects.split_off_group()),
             }
@@ -476,7 +457,6 @@ impl ScriptRunner {
         }
         running.interpreter.abandon();
         self.cache.end_run(&running.program, running.rules.has_state, running.interpreter);
-        Restart { needs_segments: space.has_all_shards() }
     }
 }
 
@@ -484,11 +464,6 @@ impl Running {
     /// Gives the script the reply to the command for which it has waited.
     pub(crate) fn answer(&mut self, reply: &[u8]) {
         self.interpreter.reply().extend_from_slice(reply);
-    }
-
-    /// Makes the script run its latest command again, now that it has new segments.
-    pub(crate) fn repeat_call(&mut self) {
-        self.repeats_call = true;
     }
 
     /// Ends the slice. The next one begins with the same call, when the fetches are done.

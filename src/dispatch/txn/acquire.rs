@@ -21,7 +21,6 @@ use crate::dispatch::script::ScriptRunner;
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
 use crate::exchange::commit::PlaceNeed;
-use crate::exchange::durability::Segment;
 use kvreplication::merge::Rank;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::links::LinkedKey;
@@ -40,17 +39,16 @@ impl Transactions {
         watched: &[(usize, Box<[u8]>)],
     ) {
         let locks = locks_of(view, [&body].into_iter(), watched);
-        self.begin(view, connections, mesh, Task::Client(body, None), locks, None);
+        self.begin(view, connections, mesh, Task::Client(body, None), locks);
     }
 
     /// Begins a client's commands on all shards.
     pub(crate) fn begin_on_all(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, body: Body) {
-        self.begin_with_segments(view, connections, mesh, Task::Client(body, None));
+        self.begin_on_shards(view, connections, mesh, Task::Client(body, None));
     }
 
     pub(crate) fn begin_for_node(&mut self, view: &CoreView, mesh: &mut Mesh, task: NodeTask) {
-        let segments = matches!(task, NodeTask::StopAppending(_)).then(Vec::new);
-        let (id, plan) = self.plan(view, mesh, Task::Node(task), whole_shards(view.node().cores), segments);
+        let (id, plan) = self.plan(view, mesh, Task::Node(task), whole_shards(view.node().cores));
         self.ask(mesh, id, plan);
     }
 
@@ -86,36 +84,20 @@ impl Transactions {
         let Some(first) = group.queue.pop_front() else { return mesh.settle(group.weight) };
         let mut task = Task::Client(first, Some(group));
         task.renew_links(view.hasher());
-        if task.kind() == Some(GroupKind::AllShards) || task.needs_segments() {
-            return self.begin_with_segments(view, connections, mesh, task);
+        if task.kind() == Some(GroupKind::AllShards) {
+            return self.begin_on_shards(view, connections, mesh, task);
         }
         let locks = locks_of(view, task.bodies(), &[]);
-        self.begin(view, connections, mesh, task, locks, None);
+        self.begin(view, connections, mesh, task, locks);
     }
 
-    /// Begins a task on whole shards: a client's on those that have keys, and the node's on every core's.
-    pub(super) fn begin_on_shards(
-        &mut self,
-        view: &CoreView,
-        connections: &Connections,
-        mesh: &mut Mesh,
-        task: Task,
-        segments: Option<Vec<Segment>>,
-    ) {
-        let count = if matches!(task, Task::Node(_)) { view.node().cores } else { view.hasher().shards().into() };
-        self.begin(view, connections, mesh, task, whole_shards(count), segments);
+    /// Begins a client's task on the shards that have keys.
+    fn begin_on_shards(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, task: Task) {
+        self.begin(view, connections, mesh, task, whole_shards(view.hasher().shards().into()));
     }
 
-    fn begin(
-        &mut self,
-        view: &CoreView,
-        connections: &Connections,
-        mesh: &mut Mesh,
-        task: Task,
-        locks: LockSet,
-        segments: Option<Vec<Segment>>,
-    ) {
-        let (id, plan) = self.plan(view, mesh, task, locks, segments);
+    fn begin(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, task: Task, locks: LockSet) {
+        let (id, plan) = self.plan(view, mesh, task, locks);
         // A group runs once it has asked, so it must not ask behind the back of a pause.
         match plan.task.kind().is_some_and(GroupKind::may_retry) && self.is_held_back(view, connections, &plan, false) {
             true => self.wait(id, plan, 0),
@@ -123,16 +105,9 @@ impl Transactions {
         }
     }
 
-    fn plan(
-        &mut self,
-        view: &CoreView,
-        mesh: &mut Mesh,
-        task: Task,
-        locks: LockSet,
-        segments: Option<Vec<Segment>>,
-    ) -> (PendingId, Box<Plan>) {
+    fn plan(&mut self, view: &CoreView, mesh: &mut Mesh, task: Task, locks: LockSet) -> (PendingId, Box<Plan>) {
         mesh.counters_mut().solos += u64::from(task.kind().is_none());
-        let plan = Box::new(Plan { task, locks, segments, sequence: self.begun, attempt: 0 });
+        let plan = Box::new(Plan { task, locks, sequence: self.begun, attempt: 0 });
         self.begun += 1;
         (self.all.reserve(view.id()), plan)
     }
@@ -149,7 +124,7 @@ impl Transactions {
         let check_watch = plan.task.bodies().next().and_then(Body::watcher);
         let may_be_refused = plan.task.may_fail() || plan.task.kind() != Some(GroupKind::Keys);
         let is_followed = plan.task.is_followed();
-        mesh.need_place(PlaceNeed::of(is_followed.then_some(true)));
+        mesh.need_place(PlaceNeed::of(is_followed));
         let rank = Rank { txn: mesh.number_txns(1), ..Rank::default() };
         for (shard, scope) in &plan.locks {
             let acquire = Acquire { from: id, scope: scope.clone(), check_watch, may_be_refused, is_followed, attempt, rank };
@@ -192,7 +167,6 @@ impl Transactions {
 
     /// Goes on with the transactions that were refused, paused or have yielded. Call this once a turn. True if any has gone on.
     pub(crate) fn retry(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> bool {
-        self.order_awaited_segments(&host.core.view);
         let mut any = !self.yielded.is_empty();
         self.ready.extend(self.yielded.drain(..).map(|id| (id, Wake::Turn)));
         if self.waiting.is_empty() || host.queue.is_frozen() {
@@ -227,7 +201,7 @@ impl Transactions {
         host: &mut Host,
         scripts: &mut ScriptRunner,
         id: PendingId,
-        mut plan: Box<Plan>,
+        plan: Box<Plan>,
         mut grants: Vec<Grant>,
     ) -> Option<Box<Run>> {
         let recheck = self.recheck(host, scripts, &plan, &grants);
@@ -236,22 +210,18 @@ impl Transactions {
             self.wait(id, plan, 0);
             return None;
         }
-        if !segments::are_right(&host.core.view, &mut plan, &grants, recheck == Recheck::Run) {
+        if segments::is_outdated(&host.core.view, &plan.task) {
             return_grants(host, grants);
             self.all.remove(id);
-            self.begin_with_segments(&host.core.view, &host.core.connections, &mut host.mesh, plan.task);
+            self.begin_rewrite(&host.core.view, &mut host.mesh, "rewrite");
             return None;
         }
         grants.sort_unstable_by_key(|grant| grant.shard_id);
-        let Plan { task, locks, segments, .. } = *plan;
+        let Plan { task, locks, .. } = *plan;
         let tickets = grants.iter().map(|grant| grant.ticket).collect();
         host.core.view.time.begin_commands();
         let is_watch_broken = grants.iter().any(|grant| host.core.view.now() > grant.watch_holds_until);
-        let first_segment = segments.as_ref().and_then(|segments| Some(segments.first()?.seq));
-        let mut space = Workspace::open(&host.core.view, &host.core.store, &mut self.spare, grants, segments.is_some());
-        if let Some(segments) = segments {
-            space.begin_segments(&host.core.view, segments);
-        }
+        let space = Workspace::open(&host.core.view, &host.core.store, &mut self.spare, grants);
         match task {
             Task::Client(body, group) => {
                 let mut run = Box::new(Run::new(body, group, space, locks, tickets));
@@ -262,7 +232,7 @@ impl Transactions {
             }
             Task::Node(task) => {
                 self.all.remove(id);
-                self.run_for_node(host, task, first_segment, space, (locks, tickets));
+                self.run_for_node(host, task, space, (locks, tickets));
                 None
             }
         }

@@ -1,30 +1,27 @@
 //! The end of a transaction that holds locks: its effects are logged and replicated, its keys released, its clients answered.
 //!
-//! The releases leave in one post, whose [place](crate::exchange::commit) the effects take. Each shard appends its effects to its log
-//! and unlocks the keys at once. The origin core answers when it finds its own message of that post: the clients' next commands then
+//! The releases leave in one post, whose [place](crate::exchange::commit) the effects take. Each shard unlocks
+//! the keys at once. The origin core answers when it finds its own message of that post: the clients' next commands then
 //! come behind the transaction, and the replies wait for its place.
 
 use super::{Transaction, Transactions};
 use crate::core::journal::commit::count_uncommitted;
 use crate::dispatch::host::Host;
-use crate::dispatch::log::effects::Recorded;
-use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::replies::Replies;
 use crate::dispatch::mesh::transfer::Release;
-use crate::dispatch::mesh::transfer::Returned;
 use crate::dispatch::publish;
 use crate::exchange::durability::Undurable;
 use kvreplication::merge::Rank;
-use kvshard::ShardId;
 use kvshard::event::Event as KeyspaceEvent;
 use kvshard::keyspace::ClientId;
+use kvshard::{Effects, ShardId};
 
 /// Everything that a transaction, or a group, leaves to be done.
 #[derive(Default)]
 pub(crate) struct Commit {
-    pub log: Option<TxnLog>,
+    pub log: Option<Effects>,
     pub rank: Rank,
     /// See [`Workspace::undurable`](crate::dispatch::workspace::Workspace::undurable).
     pub undurable: Option<Undurable>,
@@ -59,17 +56,14 @@ impl Transactions {
     pub(crate) fn commit(&mut self, host: &mut Host, commit: Commit) {
         let Commit { log, rank, undurable, events, mut releases, answered, awaits_invalidations } = commit;
         let own = host.core.view.id();
-        let Recorded { whole, parts } = log.map(|log| log.finish(&host.core.view)).unwrap_or_default();
-        let switches_logs = matches!(&releases[0].1.returned, Returned::Shard { log_switch: Some(_), .. });
-        let has_changes = whole.is_some() || !parts.is_empty();
+        let whole = log.filter(|log| !log.is_empty());
         // What this core's shard does after a cut must follow the marker that ends the cut's part.
-        let is_posted =
-            switches_logs || host.core.journal.has_barrier() || (has_changes && releases.iter().any(|(shard, _)| *shard != own));
+        let is_posted = host.core.journal.has_barrier() || (whole.is_some() && releases.iter().any(|(shard, _)| *shard != own));
         match whole {
             Some(whole) if is_posted => {
                 // Other shards may show the changes before this core has read its message.
                 let written = count_uncommitted(&host.core.view, &whole).map(Box::new);
-                host.mesh.request(own, MeshRequest::Record(rank, whole, written));
+                host.mesh.request(own, MeshRequest::Record(rank, Box::new(whole), written));
             }
             Some(whole) => host.core.journal.add_transaction(&host.core.view, &mut host.core.store, rank, &whole),
             None => {}
@@ -86,8 +80,7 @@ impl Transactions {
         // This core's shard comes last: its release runs the work that has waited.
         releases.sort_by_key(|(shard, _)| *shard == own);
         for (shard, release) in releases {
-            let record = parts.binary_search_by_key(&shard, |(of, _)| *of).ok().map(|at| parts[at].1.clone());
-            let release = Release { record, confirm: committing.filter(|_| awaits_invalidations), ..release };
+            let release = Release { confirm: committing.filter(|_| awaits_invalidations), ..release };
             match is_posted {
                 true => host.mesh.request(shard, MeshRequest::Release(Box::new(release))),
                 false => host.send_release(shard, release),

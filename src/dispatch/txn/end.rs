@@ -3,6 +3,7 @@
 use super::Transactions;
 use super::commit::{Answered, Commit, LastReply};
 use super::run::{End, Run};
+use super::segments::switch_logs;
 use super::task::{Body, Form, Group, NodeTask};
 use crate::core::Core;
 use crate::core::connection::GroupKind;
@@ -17,12 +18,10 @@ use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::Event;
 use crate::dispatch::mesh::transfer::{LockSet, Release, Returned, Scope};
 use crate::dispatch::publish;
-use crate::dispatch::script::Restart;
 use crate::dispatch::upkeep::snapshot;
 use crate::dispatch::workspace::{AllShards, Workplace, Workspace};
 use crate::exchange::ConnectionId;
 use crate::exchange::persistence::Saving;
-use crate::persistence::spanning::SegmentSeq;
 use kvshard::Flags;
 use kvshard::keyspace::waiters::{Wait, Waiter};
 use std::sync::Arc;
@@ -45,7 +44,7 @@ impl Transactions {
                 group.client_began = 0;
             }
             _ if caller.origin.is_none() && !caller.is_alive(&host.core.connections) => {}
-            (End::RolledBack(_), ..) => {}
+            (End::RolledBack, ..) => {}
             (End::Blocked(_), Form::Retry(_), _) => {
                 keep_waiting(&host.core.view, &mut host.core.connections, &mut host.core.caches, caller.index)
             }
@@ -80,18 +79,17 @@ impl Transactions {
         self.commit(host, commit);
         body.watcher().into_iter().for_each(|client| locks.iter().for_each(|(shard, _)| host.unwatch_on(*shard, client)));
         match (end, group) {
-            (End::RolledBack(restart), group) => self.restart_script(&mut host.core, &mut host.mesh, body, restart, group),
+            (End::RolledBack, group) => self.restart_script(&mut host.core, &mut host.mesh, body, group),
             (_, Some(group)) => self.begin_group(&host.core.view, &host.core.connections, &mut host.mesh, group),
             (_, None) => {}
         }
     }
 
-    /// Runs a task for the node, and returns the shards. `first_segment`: that of the new segments, if the task has any.
+    /// Runs a task for the node, and returns the shards.
     pub(super) fn run_for_node(
         &mut self,
         host: &mut Host,
         task: NodeTask,
-        first_segment: Option<SegmentSeq>,
         mut space: Workspace,
         (locks, tickets): (LockSet, Vec<Ticket>),
     ) {
@@ -102,11 +100,12 @@ impl Transactions {
         match task {
             NodeTask::Call(work) => work(core, &mut host.mesh, shards),
             NodeTask::Cut(saving) => freeze = snapshot::cut(core, shards, saving),
-            NodeTask::Rewrite { .. } => {
-                let first_kept = first_segment.expect("a rewrite has new segments").0;
+            NodeTask::Rewrite { segments, .. } => {
+                let first_kept = segments[0].seq.0;
+                switch_logs(core, shards, segments);
                 freeze = snapshot::cut(core, shards, Saving::Rewrite { first_kept });
             }
-            NodeTask::StopAppending(done) => drop(done),
+            NodeTask::StopAppending(_done) => switch_logs(core, shards, Vec::new()),
             NodeTask::Reply(caller, bytes) => answered.last = Some(LastReply::Complete(caller, bytes)),
         }
         core.requests.is_turn_due = true;
@@ -142,21 +141,20 @@ impl Transactions {
     /// Ends a script that has taken this core's shard: returns the shard, then either answers the client or restarts the script.
     fn end_taken(&mut self, host: &mut Host, Run { body, out, space, tickets, .. }: Run, end: End) {
         let Workplace::Taken(mut shard) = space.place else { return };
-        if !matches!(end, End::RolledBack(_)) {
+        if !matches!(end, End::RolledBack) {
             shard.effects.end();
         }
-        host.release(Release::new(tickets[0], Returned::Shard { shard, freeze: None, log_switch: None }));
+        host.release(Release::new(tickets[0], Returned::Shard { shard, freeze: None }));
         publish::show_when_placed(&host.core.view, &mut host.mesh, space.undurable);
         match end {
-            End::RolledBack(restart) => self.restart_script(&mut host.core, &mut host.mesh, body, restart, None),
+            End::RolledBack => self.restart_script(&mut host.core, &mut host.mesh, body, None),
             _ if space.is_deferred => host.mesh.emit(Event::Deferred { caller: body.caller, reply: out }),
             _ => host.answer_caller(body.caller, out),
         }
     }
 
     /// Runs a script again with all shards, and after it the rest of its group.
-    fn restart_script(&mut self, core: &mut Core, mesh: &mut Mesh, mut body: Body, restart: Restart, group: Option<Box<Group>>) {
-        body.needs_segments = restart.needs_segments;
+    fn restart_script(&mut self, core: &mut Core, mesh: &mut Mesh, body: Body, group: Option<Box<Group>>) {
         let Some(mut group) = group else { return self.begin_on_all(&core.view, &core.connections, mesh, body) };
         core.refresh_conditions();
         group.kind = GroupKind::AllShards;

@@ -6,11 +6,11 @@
 //! [workspace](super::workspace), and [`commit`] logs their effects and releases the keys.
 //!
 //! ```text
-//!                   ┌─────── Waiting ◀─ refused or paused ─┬──────────┐
-//!                   ▼                                      │          │
-//! AwaitingSegments ─┴▶ Acquiring ──────────────────────────┴▶ Granted ┴▶ running ─▶ Committing
-//!                                                                         ▲   │
-//!                                                                         └ Suspended
+//! ┌─────── Waiting ◀─ refused or paused ─┬──────────┐
+//! ▼                                      │          │
+//! Acquiring ─────────────────────────────┴▶ Granted ┴▶ running ─▶ Committing
+//!                                                       ▲   │
+//!                                                       └ Suspended
 //! ```
 //!
 //! Keys are always granted in the end, unless a busy script holds their shard. A request for whole shards may be refused; the
@@ -38,9 +38,7 @@ use crate::dispatch::outlook::Outlook;
 use crate::dispatch::script::{ScriptRunner, Suspended};
 use crate::dispatch::workspace::SpareShards;
 
-use crate::exchange::durability::Segment;
 use commit::Answered;
-use kvshard::Error;
 use run::{Run, RunProgress, Suspension};
 use std::collections::VecDeque;
 use task::{Body, Task};
@@ -61,17 +59,13 @@ pub(crate) struct Transactions {
     fetching: Vec<PendingId>,
     /// Those that go on at once.
     ready: VecDeque<(PendingId, Wake)>,
-    /// Those that have ordered segments, in the order of the coordinator's answers.
-    awaiting_segments: VecDeque<segments::OrderedBy>,
-    /// Those that may not order any yet.
-    awaiting_rewrite: VecDeque<PendingId>,
+    /// A rewrite has ordered segments; true if logging was off then.
+    awaiting_segments: Option<bool>,
     spare: SpareShards,
 }
 
 /// A transaction's life. While its commands run, it is on the stack.
 enum Transaction {
-    /// The coordinator is creating new segments for it.
-    AwaitingSegments(Task),
     /// It holds nothing, and asks for its locks when nothing holds it back, but not before this time of the core's clock.
     Waiting {
         plan: Box<Plan>,
@@ -99,8 +93,6 @@ enum Transaction {
 struct Plan {
     task: Task,
     locks: LockSet,
-    /// New log segments, one per shard, which are used from this transaction on. An empty list turns logging off.
-    segments: Option<Vec<Segment>>,
     /// A number that is greater for each later transaction of the core.
     sequence: u64,
     /// How often a request for whole shards was refused.
@@ -114,8 +106,6 @@ pub(crate) enum Wake {
     /// A node command has this reply.
     Gathered(Vec<u8>),
     Offloaded(Box<Offloaded>),
-    /// The coordinator has answered a script's order.
-    Segments(Result<Vec<Segment>, Error>),
 }
 
 impl Transaction {
@@ -123,7 +113,7 @@ impl Transaction {
     fn plan(&self) -> Option<&Plan> {
         match self {
             Self::Waiting { plan, .. } | Self::Acquiring { plan, .. } | Self::Granted { plan, .. } => Some(plan),
-            Self::AwaitingSegments(_) | Self::Suspended(..) | Self::Committing { .. } => None,
+            Self::Suspended(..) | Self::Committing { .. } => None,
         }
     }
 }
@@ -179,10 +169,6 @@ impl Transactions {
             }
             RunProgress::Waits(suspension) => (suspension, None),
             RunProgress::Asks(suspension, query) => (suspension, Some(*query)),
-            RunProgress::NeedsSegments(script) => {
-                self.order_segments(&host.core.view, id, false, "a script's change of all cores");
-                (Suspension::Script { script, awaits_answer: true }, None)
-            }
         };
         self.yielded.extend(matches!(suspension, Suspension::Turn).then_some(id));
         self.fetching.extend(matches!(suspension, Suspension::Fetch).then_some(id));
@@ -229,8 +215,8 @@ impl Transactions {
 
     #[inline]
     pub(crate) fn outlook(&self, view: &CoreView) -> Outlook {
-        let is_waiting = !self.waiting.is_empty() || !self.awaiting_rewrite.is_empty();
-        Outlook::UNDER_WAY.when(!self.all.is_empty() || !self.awaiting_segments.is_empty())
+        let is_waiting = !self.waiting.is_empty();
+        Outlook::UNDER_WAY.when(!self.all.is_empty() || self.awaiting_segments.is_some())
             | Outlook::DUE_NOW.when(self.has_granted() || self.has_ready() || !self.yielded.is_empty())
             | if is_waiting { Outlook::due_in(view.until_pause_ends()) } else { Outlook::IDLE }
     }

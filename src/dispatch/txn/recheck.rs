@@ -1,7 +1,7 @@
 //! Rechecks commands that have waited, just before they run.
 //!
 //! A command passes the gate once, when it is read. Then it may wait: in a message to another core, behind a lock, for a
-//! transaction's keys, or for new segments. Meanwhile its client may disconnect, or the node may become a replica, pause, run out
+//! transaction's keys. Meanwhile its client may disconnect, or the node may become a replica, pause, run out
 //! of memory, or hit a disk error. So every command that has waited is rechecked once nothing can intervene: a transaction
 //! when all its keys are locked, a single-shard command when that shard is about to run it.
 //!
@@ -38,7 +38,7 @@ pub(crate) enum Recheck {
     Paused,
     /// The node does not admit the commands any more.
     Refused(Error),
-    /// Another node owns the keys, or there are no segments to log in. The client gets this error unchanged, even for EXEC.
+    /// Another node owns the keys. The client gets this error unchanged, even for EXEC.
     Failed(Error),
     /// The client has disconnected or was answered meanwhile: nothing must run.
     Void,

@@ -25,16 +25,16 @@ use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::locks::Ticket;
-use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::mesh::transfer::LockSet;
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::offload::{Completion, Offloaded, Offloads};
-use crate::dispatch::script::{InTransaction, Restart, Running, ScriptRunner};
+use crate::dispatch::script::{InTransaction, Running, ScriptRunner};
 use crate::dispatch::workspace::{Workplace, Workspace};
 use crate::dispatch::{keys, node, publish};
+use kvshard::Effects;
 use kvshard::effects::Hidden;
 use kvshard::keyspace::waiters::Wait;
 use kvshard::tier::Fetches;
@@ -81,7 +81,6 @@ pub(crate) enum RunProgress {
     Ends(End),
     Waits(Suspension),
     Asks(Suspension, Box<Query>),
-    NeedsSegments(Box<Running>),
 }
 
 /// How the last command has ended.
@@ -89,7 +88,7 @@ pub(crate) enum End {
     /// The reply is complete. It is empty if the commands were cancelled.
     Replied,
     Blocked(Wait),
-    RolledBack(Restart),
+    RolledBack,
 }
 
 impl Run {
@@ -217,7 +216,7 @@ impl Run {
         let is_logged_group = self.body.is_exec() && !self.body.commands.is_empty();
         if self.body.is_exec() && self.next == 0 && self.out.is_empty() {
             Reply::new(&mut self.out, false).array(self.body.commands.len());
-            self.space.log.iter_mut().filter(|_| is_logged_group).for_each(TxnLog::begin);
+            self.space.log.iter_mut().filter(|_| is_logged_group).for_each(Effects::begin);
             #[cfg(test)]
             is_logged_group.then(|| tell(Trace::Block { client: self.body.caller.session.client, ends: false }));
         }
@@ -256,7 +255,7 @@ impl Run {
             }
         }
         if is_logged_group {
-            self.space.log.iter_mut().for_each(TxnLog::end);
+            self.space.log.iter_mut().for_each(Effects::end);
             #[cfg(test)]
             tell(Trace::Block { client: self.body.caller.session.client, ends: true });
         }
@@ -296,13 +295,6 @@ impl Run {
             Wake::Turn => {}
             Wake::Gathered(gathered) => reply = gathered,
             Wake::Offloaded(offloaded) => self.complete_offloaded(host, *offloaded),
-            // Without segments the primary's script goes on all the same: logging is switched off, and begins again with a new base.
-            Wake::Segments(Err(error)) if !self.body.caller.session.is_loader => Reply::new(&mut reply, false).error(&error),
-            Wake::Segments(opened) => {
-                script.iter_mut().for_each(|script| script.repeat_call());
-                self.space.log.iter_mut().for_each(TxnLog::join_parts);
-                self.space.begin_segments(&host.core.view, opened.unwrap_or_default());
-            }
         }
         if self.body.is_exec() && self.body.caller.origin.is_none() && self.body.caller.is_alive(&host.core.connections) {
             // The command may have changed the session or the configuration.
@@ -434,12 +426,11 @@ impl Run {
         let script = suspended.map_or_else(begin, Ok).map_err(|refusal| self.out.extend_from_slice(&refusal)).ok()?;
         match scripts.continue_in(host, (id, &mut self.space), script, command, &mut self.out) {
             InTransaction::Ended => None,
-            InTransaction::RolledBack(restart) => Some(RunProgress::Ends(End::RolledBack(restart))),
+            InTransaction::RolledBack => Some(RunProgress::Ends(End::RolledBack)),
             InTransaction::Yields(script) => Some(RunProgress::Waits(Suspension::Script { script, awaits_answer: false })),
             InTransaction::Asks(script, query) => {
                 Some(RunProgress::Asks(Suspension::Script { script, awaits_answer: true }, query))
             }
-            InTransaction::NeedsSegments(script) => Some(RunProgress::NeedsSegments(script)),
         }
     }
 
@@ -464,7 +455,7 @@ impl Run {
     }
 
     fn complete_offloaded(&mut self, host: &mut Host, Offloaded { mut scratch, args, reply, outcome }: Offloaded) {
-        self.space.log.iter_mut().for_each(|log| log.take_from_scratch(&mut scratch));
+        self.space.log.iter_mut().for_each(|log| log.append(&mut scratch.effects));
         self.space.place = Workplace::Scratch(scratch);
         let command = self.body.commands[self.next - 1].0;
         let session = self.body.caller.session;

@@ -10,6 +10,7 @@ use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::Answer;
 use crate::dispatch::mesh::pending::Caller;
 use crate::dispatch::mesh::replies::Replies;
+use crate::exchange::durability::Segment;
 use crate::exchange::persistence::Saving;
 use crossbeam_channel::Sender;
 use kvheap::Account;
@@ -35,6 +36,7 @@ pub(crate) enum NodeTask {
     /// The cut of a rewrite, at the beginning of new segments. `begins_appending`: logging was off when it was requested.
     Rewrite {
         begins_appending: bool,
+        segments: Vec<Segment>,
     },
     /// Switches all logs off, and drops the sender.
     StopAppending(Option<Sender<()>>),
@@ -49,8 +51,6 @@ pub(crate) struct Body {
     pub caller: Caller,
     pub commands: Vec<(&'static Registered, ArgsBuf)>,
     pub form: Form,
-    /// The commands must be logged in new segments: see [`keys::flushes`].
-    pub needs_segments: bool,
 }
 
 pub(crate) enum Form {
@@ -99,10 +99,6 @@ impl Task {
         true
     }
 
-    pub(crate) fn needs_segments(&self) -> bool {
-        self.bodies().any(|body| body.needs_segments)
-    }
-
     /// Whether no client waits for the task. A core runs such tasks in the order in which it has begun them.
     pub(crate) fn is_for_nobody(&self) -> bool {
         matches!(self, Task::Node(task) if !matches!(task, NodeTask::Reply(..)))
@@ -124,7 +120,7 @@ impl Task {
 impl Body {
     /// One command. `script`: what it runs, if that was looked up already.
     pub(crate) fn of_command(caller: Caller, command: &'static Registered, args: ArgsBuf, script: Option<ScriptCall>) -> Body {
-        Body { caller, commands: vec![(command, args)], form: Form::Command(script), needs_segments: keys::flushes(command) }
+        Body { caller, commands: vec![(command, args)], form: Form::Command(script) }
     }
 
     pub(crate) fn commands(&self) -> impl Iterator<Item = (&'static Registered, Args<'_>)> + Clone {

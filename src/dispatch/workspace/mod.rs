@@ -13,19 +13,15 @@ use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::host::execute::{Execution, on_one};
-use crate::dispatch::log::effects::TxnLog;
-use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, LogSwitch, Returned};
-use crate::exchange::coordinator::Order;
-use crate::exchange::durability::{Segment, Undurable};
+use crate::dispatch::mesh::transfer::{Grant, Granted, LockSet, Returned};
+use crate::exchange::durability::Undurable;
 use kvreplication::merge::Rank;
 use kvshard::effects::Hidden;
 use kvshard::event::Event as KeyspaceEvent;
-use kvshard::keyspace::Value;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::waiters::DbKey;
 use kvshard::tier::Fetches;
 use kvshard::{Effects, Flags, Outcome, Settings, Shard, ShardId};
-use std::sync::atomic::Ordering;
 
 pub(crate) use scratch::SpareShards;
 
@@ -33,7 +29,7 @@ pub(crate) use scratch::SpareShards;
 pub(crate) struct Workspace {
     pub place: Workplace,
     /// The effects so far. `None`: none are kept, or they stay in this core's own shard.
-    pub log: Option<TxnLog>,
+    pub log: Option<Effects>,
     /// The rank at which the transaction has asked for its locks.
     pub rank: Rank,
     /// Token that keeps subscribers from getting the transaction's messages before its effects have their place.
@@ -69,28 +65,15 @@ pub(crate) struct AllShards {
     pub shards: Vec<Box<Shard>>,
     /// Keys that the commands have filled and that blocked clients wait for, in the order they were filled.
     filled: Vec<DbKey>,
-    /// New log segments, one per shard, which the shards use from now on. An empty list turns logging off.
-    segments: Option<Vec<Segment>>,
 }
 
 impl Workspace {
-    /// Brings a transaction's grants together, which are in the order of their shards, and opens its log. `has_new_segments`:
-    /// [`Workspace::begin_segments`] follows.
-    pub(crate) fn open(
-        view: &CoreView,
-        store: &Store,
-        spare: &mut SpareShards,
-        grants: Vec<Grant>,
-        has_new_segments: bool,
-    ) -> Workspace {
-        // New segments are made only for commands that affect all shards, and for cuts, which change nothing.
-        let is_divided = view.has_segments() && !has_new_segments;
+    /// Brings a transaction's grants together, which are in the order of their shards, and opens its log.
+    pub(crate) fn open(view: &CoreView, store: &Store, spare: &mut SpareShards, grants: Vec<Grant>) -> Workspace {
         let rank = grants[0].rank;
-        let log = view.keeps_effects().then(|| TxnLog::new(view.is_feeding(), is_divided));
+        let log = view.keeps_effects().then(Effects::default);
         let mut place = match grants[0].granted {
-            Granted::Shard(_) => {
-                Workplace::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new(), segments: None })
-            }
+            Granted::Shard(_) => Workplace::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new() }),
             Granted::Entries { .. } => Workplace::Scratch(spare.open(view, store)),
         };
         for grant in grants {
@@ -106,33 +89,6 @@ impl Workspace {
         Workspace { place, log, rank, undurable: view.undurable_transaction(), ..Workspace::default() }
     }
 
-    /// Makes new segments the node's. The workspace must have all shards.
-    pub(crate) fn begin_segments(&mut self, view: &CoreView, segments: Vec<Segment>) {
-        let Workplace::All(all) = &mut self.place else { unreachable!("segments change while one core holds all shards") };
-        let persistence = &view.node().persistence;
-        let records = view.is_feeding() || !segments.is_empty();
-        persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
-        if segments.is_empty() {
-            // First, so that these orders precede those for the next log.
-            view.node().break_off_backup("The append-only log was switched off");
-            if std::mem::take(&mut persistence.aof().is_temporary) {
-                let _gone = view.node().to_coordinator.send(Order::RemoveTemporaryLog);
-            }
-        }
-        persistence.logging.store(!segments.is_empty(), Ordering::Release);
-        if segments.is_empty() {
-            persistence.aof().begins_anew = false;
-        }
-        all.shards.iter_mut().for_each(|shard| shard.effects.enabled = records);
-        self.log.take_if(|_| !records);
-        all.segments = Some(segments);
-    }
-
-    /// Whether the workspace has all shards, and would log a command in their present segments.
-    pub(crate) fn lacks_new_segments(&self, view: &CoreView) -> bool {
-        matches!(&self.place, Workplace::All(all) if all.segments.is_none()) && view.has_segments()
-    }
-
     /// What goes back to each shard of `locks`. `freeze`: see [`Returned::Shard`].
     pub(crate) fn close(
         &mut self,
@@ -143,13 +99,7 @@ impl Workspace {
     ) -> Vec<Returned> {
         match std::mem::take(&mut self.place) {
             Workplace::Scratch(scratch) => spare.close(store, scratch, locks).into_iter().map(Returned::Entries).collect(),
-            Workplace::All(AllShards { shards, segments, .. }) => {
-                // An empty list of segments switches all logs off.
-                let mut segments = segments.map(Vec::into_iter);
-                let mut switch =
-                    || segments.as_mut().map(|rest| rest.next().map_or(LogSwitch::Off, |to| LogSwitch::To(Box::new(to))));
-                shards.into_iter().map(|shard| Returned::Shard { shard, freeze, log_switch: switch() }).collect()
-            }
+            Workplace::All(all) => all.shards.into_iter().map(|shard| Returned::Shard { shard, freeze }).collect(),
             Workplace::Own | Workplace::Taken(_) => unreachable!("the workspace was opened with grants"),
         }
     }
@@ -204,7 +154,7 @@ impl Workspace {
             Workplace::Taken(shard) => on_one(view.id(), shard, run.command, request, out),
             Workplace::Scratch(scratch) => {
                 let outcome = scratch.execute(request, out);
-                log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
+                log.iter_mut().for_each(|log| log.append(&mut scratch.effects));
                 outcome
             }
             Workplace::All(AllShards { shards, filled, .. }) => {
@@ -248,7 +198,7 @@ impl Workspace {
     pub(crate) fn hide_effects(&mut self, store: &mut Store, hidden: Hidden) {
         match self.place {
             Workplace::Own | Workplace::Taken(_) => self.only_shard(store.shard_mut()).effects.hidden = hidden,
-            Workplace::Scratch(_) | Workplace::All(_) => self.log.iter_mut().for_each(|log| log.hide(hidden)),
+            Workplace::Scratch(_) | Workplace::All(_) => self.log.iter_mut().for_each(|log| log.hidden = hidden),
         }
     }
 
@@ -257,8 +207,8 @@ impl Workspace {
         match &mut self.place {
             Workplace::Own => (&mut [], None),
             Workplace::Taken(shard) => (std::slice::from_mut(shard), None),
-            Workplace::Scratch(_) => (&mut [], self.log.as_mut().and_then(TxnLog::whole)),
-            Workplace::All(all) => (&mut all.shards, self.log.as_mut().and_then(TxnLog::whole)),
+            Workplace::Scratch(_) => (&mut [], self.log.as_mut()),
+            Workplace::All(all) => (&mut all.shards, self.log.as_mut()),
         }
     }
 
@@ -266,7 +216,7 @@ impl Workspace {
     pub(crate) fn collect_from_shards(&mut self) {
         let Workplace::All(all) = &mut self.place else { return };
         for (id, shard) in ShardId::all(all.shards.len()).zip(&mut all.shards) {
-            self.log.iter_mut().for_each(|log| log.take_from_shard(id, shard));
+            self.log.iter_mut().for_each(|log| whole::take_from_shard(log, id, shard));
             self.events.append(&mut shard.take_events());
         }
     }
@@ -301,13 +251,6 @@ impl Workspace {
     pub(crate) fn only_shard<'a>(&'a mut self, own: Option<&'a mut Shard>) -> &'a mut Shard {
         debug_assert!(!self.has_all_shards());
         self.shard_of(own, b"")
-    }
-
-    /// The value of a key, if the workspace has all shards.
-    pub(crate) fn value_in_shards(&self, db: usize, key: &[u8]) -> Option<Value<'_>> {
-        let Workplace::All(AllShards { shards, .. }) = &self.place else { return None };
-        let key = shards[0].hasher.key(key);
-        shards[shards[0].hasher.shard_of(key.slot)].dbs()[db].value(&key)
     }
 
     pub(crate) fn has_all_shards(&self) -> bool {

@@ -36,7 +36,7 @@ impl Workspace {
                 let held = HashSet::<&[u8]>::from_iter(locks.iter().flat_map(|(_, scope)| scope.keys()).map(|key| &**key));
                 view.count_dirty(scratch.serve_ready(view.now(), &|key| !held.contains(key), &mut served));
                 if let Some(log) = &mut self.log {
-                    log.take_from_scratch(scratch);
+                    log.append(&mut scratch.effects);
                 }
                 self.events.append(&mut scratch.take_events());
             }

@@ -8,8 +8,8 @@ use crate::core::registry::{Plan, Registered};
 use crate::dispatch::host::execute::on_one;
 use crate::dispatch::keys::merge::{self, ShardReply};
 use crate::dispatch::keys::{self, Target};
-use crate::dispatch::log::effects::TxnLog;
 use crate::dispatch::mesh::transfer::lock_set;
+use kvshard::Effects;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Outcome, Reply, Request, Shard, ShardId};
 use std::ops::Range;
@@ -20,7 +20,7 @@ pub(crate) fn run_on_all(
     scratch: &mut Shard,
     command: &'static Registered,
     request: Request<'_>,
-    log: &mut Option<TxnLog>,
+    log: &mut Option<Effects>,
     out: &mut Vec<u8>,
 ) -> (Outcome, Range<usize>) {
     let target = match command.plan {
@@ -37,7 +37,7 @@ pub(crate) fn run_on_all(
         (_, Plan::AllShards(_) | Plan::Cursor) => (run_on_each(shards, scratch, command, request, out), 0..shards.len()),
         _ => (run_gathered(shards, scratch, command, request, log, out), 0..shards.len()),
     };
-    log.iter_mut().for_each(|log| used.clone().map(ShardId::at).for_each(|id| log.take_from_shard(id, &mut shards[id])));
+    log.iter_mut().for_each(|log| used.clone().map(ShardId::at).for_each(|id| take_from_shard(log, id, &mut shards[id])));
     (outcome, used)
 }
 
@@ -82,7 +82,7 @@ fn run_gathered(
     scratch: &mut Shard,
     command: &'static Registered,
     request: Request<'_>,
-    log: &mut Option<TxnLog>,
+    log: &mut Option<Effects>,
     out: &mut Vec<u8>,
 ) -> Outcome {
     scratch::begin_among(shards, scratch, log.is_some());
@@ -106,9 +106,22 @@ fn run_gathered(
             gather(shards, scratch, command.keys(request.args).into_iter().chain(derived.iter().map(|key| &key[..])).collect());
     }
     let outcome = scratch.execute(request, out);
-    log.iter_mut().for_each(|log| log.take_from_scratch(scratch));
+    log.iter_mut().for_each(|log| log.append(&mut scratch.effects));
     scratch::scatter(shards, scratch, &locks);
     outcome
+}
+
+/// Moves the effects of the command that has just run on shard `id` to the transaction's `log`.
+pub(super) fn take_from_shard(log: &mut Effects, id: ShardId, shard: &mut Shard) {
+    // Every shard records the same effect without keys; it is kept once.
+    if id > ShardId::FIRST && shard.effects.iter().any(|effect| effect.is_keyless()) {
+        for effect in shard.effects.iter().filter(|effect| !effect.is_keyless()) {
+            log.push_effect(effect);
+        }
+        shard.effects.clear();
+    } else if !shard.effects.is_empty() {
+        log.append(&mut shard.effects);
+    }
 }
 
 #[cfg(test)]

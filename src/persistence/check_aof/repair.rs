@@ -7,7 +7,8 @@ use crate::persistence::cut::cut_off;
 use crate::persistence::disk::Disk;
 use crate::persistence::rdb_input::header_fields;
 use crate::persistence::recovery::{Contents, Survey, recover};
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
+use crate::persistence::windows::cut_to_prefix;
 use kvconfig::structures::os_reason;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -39,6 +40,8 @@ pub(crate) struct Reading {
     /// Up to the first damage.
     pub contents: Contents,
     pub damage: Option<String>,
+    /// The damage is an unfinished end.
+    pub is_torn: bool,
 }
 
 /// Reads the commands in `range` of a file. `segment`: its number in the manifest, if that is known.
@@ -50,6 +53,7 @@ pub(crate) fn read_as_start(path: &Path, range: Range<u64>, segment: Option<Segm
     let mut survey = segment.map_or_else(Survey::of_unknown_segment, Survey::new);
     // The end of the latest whole block, or of a command or annotation outside one; `begun`: the beginning of the latest.
     let mut whole = range.start;
+    let mut is_torn = false;
     let (end, damage) = loop {
         let begun;
         let surveyed = match reader.next() {
@@ -69,8 +73,8 @@ pub(crate) fn read_as_start(path: &Path, range: Range<u64>, segment: Option<Segm
                     reader.feed(&chunk);
                     continue;
                 }
-                let is_whole = matches!(reader.finish(), Ok(End::Whole { .. }));
-                break (whole, (!is_whole).then(|| "unexpected end of file".to_owned()));
+                is_torn = !matches!(reader.finish(), Ok(End::Whole { .. }));
+                break (whole, is_torn.then(|| "unexpected end of file".to_owned()));
             }
             Err(corrupt) => break (whole, Some(corrupt.fault.to_string())),
         };
@@ -78,7 +82,7 @@ pub(crate) fn read_as_start(path: &Path, range: Range<u64>, segment: Option<Segm
             break (begun, Some(damage.to_string()));
         }
     };
-    Ok(Reading { contents: survey.finish(end), damage })
+    Ok(Reading { contents: survey.finish(end), damage, is_torn })
 }
 
 impl Check<'_> {
@@ -99,7 +103,10 @@ impl Check<'_> {
     /// Also cuts what goes on from the parts that other files have lost, or are about to lose.
     pub(super) fn cut_dependents(&mut self, files: &mut [Checked]) -> Result<(), Stop> {
         let contents: Vec<Contents> = files.iter().filter_map(Checked::contents_after_cut).collect();
-        let recovery = recover(&contents).or_else(|disagreement| self.stop(&format!("{disagreement}\n")))?;
+        let paths: Vec<&Path> = files.iter().filter(|file| file.contents.is_some()).map(|file| &*file.path).collect();
+        let mut recovery = recover(&contents).or_else(|disagreement| self.stop(&format!("{disagreement}\n")))?;
+        cut_to_prefix(&contents, &paths, &mut recovery.cuts)
+            .or_else(|error| self.stop(&format!("Failed to read from AOF: {}, aborting...\n", os_reason(&error))))?;
         if !recovery.has_lost_bytes && !self.fix && self.to_timestamp == 0 {
             // Any start drops what the process was just writing when it died.
             return Ok(());

@@ -116,13 +116,14 @@ impl<K: Kernel> Runtime<K> {
         let core = &mut self.engine.host.core;
         if !matches!(core.view.conditions().service, Service::Async | Service::Slotless)
             && core.connections.io.has(Io::Flush)
-            && core.journal.need(&core.store, Default::default()) == PlaceNeed::Writes
+            && core.journal.need(&core.store, false) == PlaceNeed::Writes
         {
             // The replies' barrier goes with the changes, which saves a round.
             core.journal.ticket(&core.view, &mut core.store);
         }
         // Grants and releases leave first, so that their keys do not stay locked while the log is written.
         self.engine.host.post_requests();
+        self.engine.host.deliver();
         if !self.engine.host.core.journal.log.is_closed() {
             self.serve_log(false);
         }

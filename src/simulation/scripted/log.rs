@@ -29,7 +29,7 @@ fn a_caller_on_another_core_waits_for_a_full_disk() {
     });
 }
 
-/// The full disk tears a transaction's parts at random, and has room for neither new segments nor a copy of what is cut off.
+/// The full disk tears a write at random, and has room for neither new segments nor a copy of what is cut off.
 #[test]
 fn a_start_on_a_full_disk_goes_on_in_the_last_segments() {
     scripted(20, 0, 1, |simulation| {
@@ -41,14 +41,15 @@ fn a_start_on_a_full_disk_goes_on_in_the_last_segments() {
             assert_eq!(simulation.reply_to("WAITAOF 1 0 0")?, "*2 :1 :0");
             simulation.pass_ms(1500)?;
             simulation.world.borrow_mut().disk.fault = Some(Fault::Full);
-            simulation.send_lines(&["MSET a lost b lost"]);
+            simulation.send_lines(&["MSET a torn b torn"]);
             let node = simulation.life().node.clone();
             simulation.wait_for(|_| node.persistence.aof_error().is_some(), |_| "no write fails".to_owned())?;
             simulation.life = None;
             simulation.world.borrow_mut().end();
 
             simulation.begin_on_two_cores()?;
-            assert_eq!(simulation.reply_to("MGET a b")?, format!("*2 $1 {value} $1 {value}"));
+            let found = simulation.reply_to("MGET a b")?;
+            assert!(found == format!("*2 $1 {value} $1 {value}") || found == "*2 $4 torn $4 torn", "{found}");
             simulation.world.borrow_mut().disk.fault = None;
             simulation.pass_ms(1500)?;
         }

@@ -1,8 +1,7 @@
 //! Deleting, counting, renaming, copying and moving keys.
 
 use crate::command::{
-    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Databases, Flags, Group, KeyAccess, KeySpec, Linking, Merge, PerKey,
-    Spec, Split, SplitKeys,
+    AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Databases, Flags, Group, KeyAccess, KeySpec, Linking, Merge, PerKey, Spec,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -25,7 +24,6 @@ pub static DEL: ShardCommand = Command {
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RM.with(KeyAccess::DELETE))],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
-        split: Split::PerKey { name: b"DEL", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         before_image: Some(reported),
         ..Spec::DEFAULT
@@ -46,7 +44,6 @@ pub(crate) static UNLINK: ShardCommand = Command {
         keys: &[KeySpec::range(1, -1, 1, KeyAccess::RM.with(KeyAccess::DELETE))],
         tips: &["request_policy:multi_shard", "response_policy:agg_sum"],
         fragments: Some(PerKey { step: 1, merge: Merge::Sum }),
-        split: Split::PerKey { name: b"UNLINK", step: 1, keys: SplitKeys::Changed },
         args: &[Arg::new("key", ArgKind::Key(0)).flags(ArgFlags::MULTIPLE)],
         before_image: Some(reported),
         ..Spec::DEFAULT
@@ -154,7 +151,6 @@ pub(crate) static RENAME: ShardCommand = Command {
             KeySpec::one(2, KeyAccess::OW.with(KeyAccess::UPDATE)),
         ],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("newkey", ArgKind::Key(1))],
-        split: Split::Moves,
         before_image: Some(reported),
         linking: Some(Linking::RENAMES),
         ..Spec::DEFAULT
@@ -182,7 +178,6 @@ pub(crate) static RENAMENX: ShardCommand = Command {
         ],
         args: &[Arg::new("key", ArgKind::Key(0)), Arg::new("newkey", ArgKind::Key(1))],
         history: &[("3.2.0", "The same name twice is no error any more.")],
-        split: Split::Moves,
         before_image: Some(reported),
         linking: Some(Linking::RENAMES),
         ..Spec::DEFAULT
@@ -265,7 +260,6 @@ pub(crate) static COPY: ShardCommand = Command {
             Arg::new("replace", ArgKind::PureToken).token("REPLACE").flags(ArgFlags::OPTIONAL),
         ],
         databases: Databases::AlsoAfter { token: "db", from: 3 },
-        split: Split::Moves,
         before_image: Some(reported),
         ..Spec::DEFAULT
     },

@@ -1,7 +1,7 @@
 //! Moving an element to another list or to the other end of the same: LMOVE, RPOPLPUSH, and their blocking forms.
 
 use super::{ENDS, end_of, limit, push_event, taken, write_item};
-use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Divide, Flags, Group, KeyAccess, KeySpec, Spec, Split};
+use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Divide, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::family::blocking::timeout_ms;
@@ -38,9 +38,9 @@ pub(crate) static LMOVE: ShardCommand = Command {
             Arg::new("wherefrom", ENDS),
             Arg::new("whereto", ENDS),
         ],
-        split: Split::By(|division, a| {
+        divide: Some(|division, a| {
             if let (Ok(from), Ok(to)) = (end_of(a, 3), end_of(a, 4)) {
-                split_shift(division, a, from, to);
+                divide_shift(division, a, from, to);
             }
         }),
         before_image: Some(|before, a| image_of_shift(before, a, end_of(a, 3).ok()?, end_of(a, 4).ok()?)),
@@ -51,7 +51,7 @@ pub(crate) static LMOVE: ShardCommand = Command {
 
 /// Divides the effect into a pop from the source and a push to the destination. The element is read from the end of the
 /// destination to which it was moved.
-fn split_shift(division: &mut dyn Divide, a: Args<'_>, from: End, to: End) {
+fn divide_shift(division: &mut dyn Divide, a: Args<'_>, from: End, to: End) {
     let Some(Value::List(list)) = division.held(a.at(2)) else { return };
     let Some(element) = list.get(if to == End::Front { 0 } else { -1 }, |item| item.to_vec()) else { return };
     division.push(&[if from == End::Front { b"LPOP" } else { b"RPOP" }, a.at(1)]);
@@ -81,7 +81,7 @@ pub(crate) static RPOPLPUSH: ShardCommand = Command {
         summary: "Moves the last element of a list to the front of another.",
         arity: 3,
         args: &[Arg::new("source", ArgKind::Key(0)), Arg::new("destination", ArgKind::Key(1))],
-        split: Split::By(|division, a| split_shift(division, a, End::Back, End::Front)),
+        divide: Some(|division, a| divide_shift(division, a, End::Back, End::Front)),
         deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
         before_image: Some(|before, a| image_of_shift(before, a, End::Back, End::Front)),
         ..MOVE

@@ -1,7 +1,7 @@
 //! Commands on the members of one set: SADD, SREM, SMOVE, SCARD, SISMEMBER, SMISMEMBER, SMEMBERS, SSCAN.
 
 use super::{READ, edit};
-use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Divide, Flags, Group, KeyAccess, KeySpec, Spec, Split};
+use crate::command::{AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Divide, Flags, Group, KeyAccess, KeySpec, Spec};
 use crate::error::CommandResult;
 use crate::exec::{Exec, ShardCommand};
 use crate::family::elements::bulk_item;
@@ -106,7 +106,7 @@ pub(crate) static SMOVE: ShardCommand = Command {
             Arg::new("destination", ArgKind::Key(1)),
             Arg::new("member", ArgKind::String),
         ],
-        split: Split::By(split_smove),
+        divide: Some(divide_smove),
         before_image: Some(|before, a| before.members(a.from(3))),
         ..Spec::DEFAULT
     },
@@ -114,12 +114,9 @@ pub(crate) static SMOVE: ShardCommand = Command {
 };
 
 /// Divides an SMOVE that involves no times.
-fn split_smove(division: &mut dyn Divide, a: Args<'_>) {
-    for (command, name) in [(&b"SREM"[..], a.at(1)), (b"SADD", a.at(2))] {
-        if division.has_changed(name) {
-            division.push(&[command, name, a.at(3)]);
-        }
-    }
+fn divide_smove(division: &mut dyn Divide, a: Args<'_>) {
+    division.push(&[b"SREM", a.at(1), a.at(3)]);
+    division.push(&[b"SADD", a.at(2), a.at(3)]);
 }
 
 /// The member takes its time along, or its lack of one, as in Redis 8.12.

@@ -5,7 +5,7 @@ use super::{ExpiryForm, GivenExpiry, delete_as_past, for_each_key, store_string,
 use crate::Change;
 use crate::command::{
     AclCategory, Arg, ArgFlags, ArgKind, Args, Command, Flags, Group, InvalidKeys, KeyAccess, KeySpec, KeyUse, Merge, PerKey,
-    Revision, Spec, Split, SplitKeys,
+    Revision, Spec,
 };
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
@@ -316,7 +316,6 @@ pub(crate) static MSET: ShardCommand = Command {
         keys: &[KeySpec::range(1, -1, 2, KeyAccess::OW.with(KeyAccess::UPDATE))],
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         fragments: Some(PerKey { step: 2, merge: Merge::First }),
-        split: Split::PerKey { name: b"MSET", step: 2, keys: SplitKeys::All },
         blind: true,
         args: &[Arg::new("key_value", ArgKind::Block(&[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)]))
             .renamed("data")
@@ -355,7 +354,6 @@ pub(crate) static MSETNX: ShardCommand = Command {
         acl: AclCategory::STRING,
         keys: &[KeySpec::range(1, -1, 2, KeyAccess::OW.with(KeyAccess::INSERT))],
         tips: &["request_policy:multi_shard", "response_policy:agg_min"],
-        split: Split::PerKey { name: b"MSET", step: 2, keys: SplitKeys::All },
         args: &[Arg::new("key_value", ArgKind::Block(&[Arg::new("key", ArgKind::Key(0)), Arg::new("value", ArgKind::String)]))
             .renamed("data")
             .flags(ArgFlags::MULTIPLE)],

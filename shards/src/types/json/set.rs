@@ -3,7 +3,7 @@
 
 use super::change::{Change, Growth, Room, report};
 use super::syntax::{GROWS, KEY, PATH, UPDATE, VALUE, limits, word};
-use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeySpec, Spec, Split, SplitKeys};
+use crate::command::{Arg, ArgFlags, ArgKind, Args, Command, KeySpec, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::{Expiry, Key};
@@ -99,7 +99,6 @@ pub(crate) static MSET: ShardCommand = Command {
         summary: "Sets JSON values in several keys.",
         arity: -4,
         keys: &[KeySpec::range(1, -1, 3, UPDATE)],
-        split: Split::PerKey { name: b"JSON.MSET", step: 3, keys: SplitKeys::Changed },
         args: &[Arg::new("triplet", ArgKind::Block(&[KEY, PATH, VALUE])).flags(ArgFlags::MULTIPLE)],
         ..GROWS
     },

@@ -153,7 +153,6 @@ impl Editor<'_, '_> {
             let command = [name.as_bytes(), key.bytes].into_iter().chain(words.split(' ').map(str::as_bytes));
             let command = Vec::from_iter(command.chain(labels.iter().flatten()));
             self.x.effect_of(spec, &command);
-            self.note(&command);
         }
     }
 }

@@ -178,7 +178,6 @@ pub(crate) fn rename_linked(x: &mut Exec<'_>, [from, to]: [&Key<'_>; 2], rename:
     }
     editor.reach(from, to.bytes);
     rename(editor.x);
-    [from, to].into_iter().for_each(|key| editor.note_whole(key));
     editor.relink(to, |series| series.retain_partners(|key| live.iter().any(|live| **live == *key)));
     for name in &live {
         let key = editor.reach(to, name);

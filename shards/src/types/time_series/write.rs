@@ -7,7 +7,7 @@ use super::samples::Sample;
 use super::syntax::{Keywords, refusal, sample_time, sample_value, span};
 use super::value::{Outputs, Series};
 use super::{FROM, IDENTITY, TO, WRITING, WRONG_TYPE};
-use crate::command::{Arg, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Linking, Spec, Split, SplitKeys};
+use crate::command::{Arg, ArgKind, Args, Command, Flags, KeyAccess, KeySpec, Linking, Spec};
 use crate::error::{CommandResult, Error};
 use crate::exec::{Exec, ShardCommand};
 use crate::keyspace::Key;
@@ -55,8 +55,8 @@ impl Editor<'_, '_> {
             series = self.series(key)?;
         }
         let mut outputs = Outputs::new();
-        let stored = series.add(sample, Some(policy), &mut outputs)?;
-        self.edited(key, Edit::Set(stored), outputs);
+        series.add(sample, Some(policy), &mut outputs)?;
+        self.edited(key, outputs);
         Ok(Added::Stored)
     }
 
@@ -120,7 +120,6 @@ pub(super) static MADD: ShardCommand = Command {
         complexity: "O(N) where N is the number of samples",
         arity: -4,
         keys: &[KeySpec::range(1, -1, 3, KeyAccess::RW.with(KeyAccess::INSERT))],
-        split: Split::PerKey { name: b"TS.MADD", step: 3, keys: SplitKeys::All },
         linking: Some(Linking::FOLLOWS),
         args: &[several("samples", ArgKind::Block(&[KEY, TIME, VALUE]))],
         ..WRITING
@@ -227,7 +226,7 @@ fn delete(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let mut outputs = Outputs::new();
     let removed = series.apply(Edit::Remove(span), &mut outputs);
     if removed > 0 {
-        editor.edited(&key, Edit::Remove(span), outputs);
+        editor.edited(&key, outputs);
         editor.x.event(IDENTITY.event_class, "ts.del", &key);
     }
     r.integer(removed as i64);

@@ -8,7 +8,7 @@ use crate::dispatch::replay::apply::ReceivedPart;
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::Segment;
 use crate::observe::clock::simulated;
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use crate::simulation::node::{engines, run_on};
 use kvshard::command::ArgsBuf;
 use kvshard::effects::write_command;
@@ -41,6 +41,8 @@ fn begin_logs(cores: &mut [Engine; 2]) {
     for (engine, seq) in cores.iter_mut().zip(1..) {
         let file = tempfile::tempfile().expect("a temporary file");
         engine.host.core.journal.log.switch(Some(Segment::new(file, SegmentSeq(seq), 0)), false);
+        let core = &engine.host.core;
+        core.view.node().order.begin_log(core.view.id(), core.journal.log.end(), 0);
         shard(engine).effects.enabled = true;
     }
 }
@@ -111,13 +113,25 @@ fn a_pipeline_whose_first_write_waits_is_not_committed_before_it() {
     let ticket = cores[1].host.queue.lock_now(b"a");
     cores[0].receive(client, b"SET a 1\r\nSET b 2\r\n");
     assert_eq!(replies(&mut cores, client), "");
-    let [first, second] = cores.each_mut().map(write_log);
-    assert!(first.ends_with("b\r\n$1\r\n2\r\n#KV}1/2\r\n") && second == "#KV}1/2+\r\n", "{first}{second}");
-    assert!(!is_committed(&cores[0]));
+    assert!(cores.iter().all(|engine| !engine.host.core.journal.log.is_pending()) && !is_committed(&cores[0]));
 
     cores[1].host.release(Release::new(ticket, Returned::Entries(Default::default())));
     assert_eq!(replies(&mut cores, client), "+OK +OK ");
-    assert!(write_log(&mut cores[1]).ends_with("a\r\n$1\r\n1\r\n#KV}2\r\n") && is_committed(&cores[0]));
+    assert!(
+        write_log(&mut cores[1]).ends_with("a\r\n$1\r\n1\r\n*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1\r\n2\r\n#KV]\r\n")
+            && is_committed(&cores[0])
+    );
+}
+
+#[test]
+fn a_pipeline_whose_first_read_waits_holds_up_nobody() {
+    let (mut cores, client) = two_cores();
+    begin_logs(&mut cores);
+    cores[1].host.queue.lock_now(b"a");
+    cores[0].receive(client, b"GET a\r\nSET b 2\r\n");
+    assert_eq!(replies(&mut cores, client), "");
+    let logged: String = cores.iter_mut().filter(|engine| engine.host.core.journal.log.is_pending()).map(write_log).collect();
+    assert!(logged.contains("SET") && is_committed(&cores[0]), "{logged}");
 }
 
 #[test]
@@ -135,18 +149,15 @@ fn a_lone_write_that_waits_holds_up_nobody() {
 
 #[test]
 fn a_transaction_is_logged_once_and_unlocks_before_the_write_but_is_committed_after_it() {
-    for request in ["MSET a first b second\r\n", "MSETNX a first b second\r\n"] {
+    for request in ["MSET a alpha b beta\r\n", "MSETNX a alpha b beta\r\n"] {
         let (mut cores, client) = two_cores();
         begin_logs(&mut cores);
         cores[0].receive(client, request.as_bytes());
         assert!(["+OK ", ":1 "].contains(&&*replies(&mut cores, client)));
-        let mut logged = String::new();
-        for engine in &mut cores {
-            assert!(engine.host.queue.locks().is_quiet() && !is_committed(engine));
-            logged += &write_log(engine);
-        }
+        assert!(cores.iter().all(|engine| engine.host.queue.locks().is_quiet() && !is_committed(engine)));
+        let logged: String = cores.iter_mut().filter(|engine| engine.host.core.journal.log.is_pending()).map(write_log).collect();
         assert!(is_committed(&cores[0]));
-        assert_eq!(["first", "second"].map(|value| logged.matches(value).count()), [1, 1]);
+        assert_eq!(["alpha", "beta"].map(|value| logged.matches(value).count()), [1, 1]);
     }
 }
 

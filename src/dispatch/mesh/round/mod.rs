@@ -291,7 +291,7 @@ impl Round {
             (Target::Several | Target::Node, _) => unreachable!("routed here because it falls into fragments"),
         }
         let fragments = first..self.fragments.len();
-        if fragments.len() > 1 && command.flags().has(Flags::WRITE) && view.is_feeding() && !self.is_unread {
+        if fragments.len() > 1 && command.flags().has(Flags::WRITE) && view.keeps_effects() && !self.is_unread {
             let batch = open(&mut self.batches, self.fragments[first].batch as usize);
             batch.undivided.push(run.session.db as usize, Some(command.spec), args.iter());
             batch.undivided_steps.push((step, fragment.number));
@@ -353,7 +353,7 @@ impl Round {
     #[inline]
     fn note_need(&mut self, writes: bool) {
         let is_followed = self.runs.last().is_some_and(|last| last.run.is_followed);
-        self.need = self.need.max(PlaceNeed::of(is_followed.then_some(writes)));
+        self.need = self.need.max(PlaceNeed::of(is_followed && writes));
     }
 
     /// Moves the replies of an [unread](Round::unread) round to a connection, from this place on.

@@ -2,7 +2,7 @@
 
 use crate::observe::clock::simulated::now;
 use crate::observe::story;
-use crate::persistence::spanning::SegmentSeq;
+use crate::persistence::segment::SegmentSeq;
 use crate::simulation::fleet::{Fleet, port_of};
 use crate::simulation::{End, network};
 use std::collections::BTreeSet;

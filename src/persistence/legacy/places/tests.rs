@@ -11,7 +11,7 @@ fn segment(nth: usize, cores: usize, text: &str) -> Vec<u8> {
     let mut bytes = Line { core: nth % cores, cores }.head();
     for word in text.split_whitespace() {
         match Trailer::parse(word.as_bytes()) {
-            Some(trailer) => trailer.write(&mut bytes),
+            Some(_) => bytes.extend([TRAILER, word.as_bytes(), b"\r\n"].concat()),
             None if word == "{" => bytes.extend_from_slice(OPENING),
             None => write_command(&mut bytes, [&b"INCR"[..], word.as_bytes()].into_iter()),
         }

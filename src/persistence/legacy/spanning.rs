@@ -1,4 +1,4 @@
-//! The encoding of operations that span segments, in formats up to 11. Later ones have [`places`](super::places).
+//! The encoding of operations that span segments, in formats up to 11. Formats 12 and 13 have [`places`](super::places).
 //!
 //! An operation over several shards appends one block to each shard's segment, with that segment's own effects as its commands. The
 //! block's record names the other segments that have a block (`+`), or holds their effects: see [`Redundancy`]. It also says how long
@@ -27,7 +27,6 @@
 //! Knows nothing of files and shards. Damaged annotations are refused, never guessed at.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::io::Write;
 
 use base64::Engine;
@@ -36,7 +35,8 @@ use kvshard::Effects;
 use kvshard::codec::crc64::crc64;
 use kvshard::effects::write_command;
 
-use super::aof_reader::LINE_BYTES_MAX;
+use crate::persistence::aof_reader::LINE_BYTES_MAX;
+use crate::persistence::segment::{Damage, SegmentSeq, number};
 
 /// What the annotation lines of this module begin with.
 pub(crate) const MARK: &[u8] = b"#KV:";
@@ -55,10 +55,6 @@ const _: () = assert!(PIECE_BYTES_MAX + AROUND_PIECE_BYTES_MAX <= LINE_BYTES_MAX
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OperationId(pub u64);
 
-/// The sequence number that the manifest gives a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct SegmentSeq(pub i64);
-
 /// What an operation does, to each segment that it changes.
 #[derive(Clone, Copy)]
 pub(crate) struct Operation<'a> {
@@ -72,7 +68,7 @@ pub(crate) struct Operation<'a> {
 /// What a block says of the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Redundancy {
-    /// The first names all others, and these name the first. [`Recovery`](super::recovery) drops the operation if one is lost.
+    /// The first names all others, and these name the first. [Recovery](super::operations) drops the operation if one is lost.
     None,
     /// Each holds all effects, from which recovery restores a lost one.
     Full,
@@ -186,29 +182,6 @@ pub(crate) struct OtherPart {
     pub is_required: bool,
 }
 
-/// Why annotation lines were refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Damage {
-    /// Not in the form of a line or record.
-    Form,
-    /// A line of a record is missing, or at the wrong place.
-    Sequence,
-    Checksum,
-    /// The record was written for another segment.
-    Elsewhere(SegmentSeq),
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Damage::Form => f.write_str("malformed #KV annotation"),
-            Damage::Sequence => f.write_str("a line of a #KV annotation is missing or at the wrong place"),
-            Damage::Checksum => f.write_str("wrong checksum of a #KV annotation"),
-            Damage::Elsewhere(segment) => write!(f, "#KV annotation of the segment with sequence number {}", segment.0),
-        }
-    }
-}
-
 /// Joins the annotation lines of a segment to records.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
@@ -302,17 +275,6 @@ fn argument(word: &[u8]) -> Option<Cow<'_, [u8]>> {
     }
 }
 
-/// Decimal digits without sign or leading zeros.
-pub(super) fn number(digits: &[u8]) -> Option<u64> {
-    if digits.is_empty() || (digits[0] == b'0' && digits.len() > 1) {
-        return None;
-    }
-    digits.iter().try_fold(0u64, |value, digit| {
-        let digit = digit.wrapping_sub(b'0');
-        if digit > 9 { None } else { value.checked_mul(10)?.checked_add(u64::from(digit)) }
-    })
-}
-
 fn take_number(text: &[u8], end: u8, max: u64) -> Result<(u64, &[u8]), Damage> {
     let at = memchr::memchr(end, text).ok_or(Damage::Form)?;
     let value = number(&text[..at]).filter(|value| *value <= max).ok_or(Damage::Form)?;
@@ -321,8 +283,8 @@ fn take_number(text: &[u8], end: u8, max: u64) -> Result<(u64, &[u8]), Damage> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::Owned;
     use super::*;
+    use crate::persistence::testing::Owned;
     use proptest::prelude::*;
 
     fn decode(lines: &[Vec<u8>]) -> Result<Option<Record>, Damage> {

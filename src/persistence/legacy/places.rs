@@ -1,4 +1,4 @@
-//! How the segments note the [places of the order](crate::exchange::commit), and which prefix of it they hold after a crash.
+//! How the segments of formats 12 and 13 note the places of the order, and which prefix of it they hold after a crash.
 //!
 //! ```text
 //! #KV{                        commands of a place follow; absent if this core has none
@@ -14,32 +14,21 @@
 //! A crash takes only the ends of files. So a trailer that is missing although every core has a later one was removed by hand, and is
 //! no reason to cut. Nor is one before commands that stand outside all places: whoever has appended those had loaded everything.
 
-use super::recovery::Contents;
-use super::segment::Line;
-use super::spanning::{SegmentSeq, number};
+use crate::persistence::recovery::Contents;
+use crate::persistence::segment::{Line, SegmentSeq, number};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 
-pub(crate) const OPENING: &[u8] = b"#KV{\r\n";
+const OPENING: &[u8] = b"#KV{\r\n";
 const TRAILER: &[u8] = b"#KV}";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Trailer {
-    pub number: u64,
-    pub parts: u32,
-    pub is_open: bool,
+struct Trailer {
+    number: u64,
+    parts: u32,
+    is_open: bool,
 }
 
 impl Trailer {
-    pub(crate) fn write(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(TRAILER);
-        out.extend_from_slice(itoa::Buffer::new().format(self.number).as_bytes());
-        if self.parts > 1 {
-            let _infallible = write!(out, "/{}", self.parts);
-        }
-        out.extend_from_slice(if self.is_open { b"+\r\n" } else { b"\r\n" });
-    }
-
     /// Reads what follows [`TRAILER`]. A number must leave room for the later ones.
     fn parse(text: &[u8]) -> Option<Trailer> {
         let closed = text.strip_suffix(b"+");
@@ -60,6 +49,7 @@ pub(crate) struct Brackets {
     closed: Vec<Bracket>,
     /// The offset of an opening line that has no trailer in this segment.
     unclosed: Option<u64>,
+    /// A command stands outside all places, as one does that redis-server or a later format has written.
     has_foreign_commands: bool,
     /// The next trailer begins a bracket of its own, as a start may cut the segment here.
     is_at_boundary: bool,
@@ -102,18 +92,13 @@ impl Brackets {
         self.has_foreign_commands |= self.unclosed.is_none();
     }
 
-    /// Whether a command stands outside all places, as one does that redis-server or a user has appended.
-    pub(crate) fn has_foreign_commands(&self) -> bool {
-        self.has_foreign_commands
-    }
-
     fn up_to(&self, bytes: u64) -> &[Bracket] {
         &self.closed[..self.closed.partition_point(|bracket| bracket.end <= bytes)]
     }
 }
 
 /// The number of the last trailer that is left after `cuts`; 0: none is.
-pub(crate) fn last_trailer(contents: &[Contents], cuts: &BTreeMap<SegmentSeq, u64>) -> u64 {
+fn last_trailer(contents: &[Contents], cuts: &BTreeMap<SegmentSeq, u64>) -> u64 {
     let last =
         |own: &Contents| own.brackets.up_to(*cuts.get(&own.segment).unwrap_or(&own.bytes)).last().map(|last| last.last.number);
     contents.iter().filter_map(last).max().unwrap_or(0)

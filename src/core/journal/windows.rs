@@ -1,0 +1,86 @@
+//! A core's exchange with the [order](crate::exchange::commit): it delivers its parts, and encodes and logs the windows that these complete.
+
+use super::Journal;
+use crate::core::view::CoreView;
+use crate::exchange::commit::{Appended, LogTask, Outlets};
+use crate::persistence::checkpoint::PROMOTED;
+use crate::persistence::windows::Opening;
+use kvreplication::encoded::Encoded;
+use kvreplication::merge::{RankedEffects, merge_without};
+use kvshard::ShardId;
+use std::sync::atomic::Ordering;
+
+impl Journal {
+    /// Whether the order has yet to hear of something, or has a task for this core.
+    #[inline]
+    pub(crate) fn has_news(&self, view: &CoreView) -> bool {
+        !self.feed.ended.is_empty()
+            || !self.appended.is_empty()
+            || self.log.has_written_windows()
+            || view.node().order.has_tasks(view.id())
+    }
+
+    /// Gives the order this core's parts and windows, and does its tasks. Their results go with the next call, so that the log can
+    /// be written in between. Returns the cores to wake.
+    #[inline]
+    pub(crate) fn deliver(&mut self, view: &CoreView) -> Vec<ShardId> {
+        let mut woken = Vec::new();
+        if self.has_news(view) {
+            let node = view.node();
+            let outlets = Outlets { replication: &node.replication, coordinator: &node.to_coordinator };
+            let parts = self.feed.ended.drain(..);
+            for task in node.order.deliver(
+                view.id(),
+                parts,
+                self.appended.drain(..),
+                self.log.take_written_windows(),
+                outlets,
+                &mut woken,
+            ) {
+                self.perform(view, task);
+            }
+        }
+        woken
+    }
+
+    fn perform(&mut self, view: &CoreView, task: LogTask) {
+        let (id, for_replicas) = match task {
+            LogTask::Window { id, effects, opening, is_promoted } => {
+                if is_promoted {
+                    self.log.annotate(PROMOTED);
+                }
+                (id, self.append(view, &effects, opening))
+            }
+            LogTask::Switch { id, segment } => {
+                self.log.switch(segment, view.config().aof_timestamp_enabled);
+                (id, Vec::new())
+            }
+            LogTask::Mark(mark, checkpoint) => return self.mark_log(view, &mark, checkpoint),
+        };
+        self.log.end_window(id);
+        self.appended.push(Appended { id, for_replicas, log_end: self.log.end() });
+    }
+
+    /// Logs a window, and returns what replicas get of it. Those are the same bytes, unless only one of the two gets some effect.
+    fn append(&mut self, view: &CoreView, all: &[RankedEffects], opening: Option<Opening>) -> Vec<Encoded> {
+        let for_replicas = merge_without(all, |hidden| hidden.from_replicas);
+        if let Some(opening) = opening {
+            let differs =
+                all.iter().flat_map(|ranked| ranked.effects.hidden()).any(|hidden| hidden.from_files != hidden.from_replicas);
+            let for_files = differs.then(|| merge_without(all, |hidden| hidden.from_files));
+            let opening = (view.node().cores > 1).then_some(opening);
+            self.log.append(view.now(), opening, for_files.as_ref().unwrap_or(&for_replicas));
+        }
+        let encoded: usize = for_replicas.iter().map(Encoded::bytes_len).sum();
+        let taken: usize = all.iter().map(|ranked| ranked.effects.total_bytes()).sum();
+        view.node().replication.queued_bytes.fetch_add(encoded.wrapping_sub(taken), Ordering::Relaxed);
+        for_replicas
+    }
+
+    /// At shutdown: notes in the segment that it has all its windows.
+    pub(crate) fn close_log(&mut self, view: &CoreView) {
+        if let Some(number) = view.node().order.last_number(view.id()).filter(|_| view.node().cores > 1) {
+            self.log.note_whole_to(number);
+        }
+    }
+}
