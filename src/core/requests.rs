@@ -3,6 +3,8 @@
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::persistence::Saving;
 use crossbeam_channel::Receiver;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) struct Requests {
@@ -19,6 +21,8 @@ pub(crate) struct Requests {
     pub is_cron_paused: bool,
     /// Something has happened that may have left work for the next turn.
     pub is_turn_due: bool,
+    /// What [`ToCore::ReadLinks`] has brought.
+    pub links_to_read: Option<Option<Arc<OwnedFd>>>,
 }
 
 impl Requests {
@@ -30,6 +34,7 @@ impl Requests {
             flush_sleep: Duration::ZERO,
             is_cron_paused: false,
             is_turn_due: false,
+            links_to_read: None,
         }
     }
 

@@ -154,6 +154,8 @@ pub(crate) enum ToCore {
     Mark(Arc<Mark>, Option<Checkpoint>),
     /// Place a mark at the end of this core's log.
     MarkEnd(Arc<Mark>),
+    /// For the first core: read the [lent](crate::peers::lending) links now, and whenever this descriptor becomes readable.
+    ReadLinks(Option<Arc<std::os::fd::OwnedFd>>),
     /// The same with a checkpoint, if the cores have fed the stream exactly `feeds` times.
     MarkIfQuiet { mark: Arc<Mark>, checkpoint: Checkpoint, feeds: u64 },
     /// The replies up to this ticket may leave if they are of this tenure, and never otherwise.
@@ -266,11 +268,21 @@ pub(crate) struct ToCores {
     inboxes: Vec<Sender<ToCore>>,
     /// Wakes a core.
     wake: Arc<dyn Fn(ShardId) + Send + Sync>,
+    /// The core that is using this. It looks into its inbox before it sleeps, so its messages need no wake.
+    on_core: Option<ShardId>,
 }
 
 impl ToCores {
     pub(crate) fn new(inboxes: Vec<Sender<ToCore>>, wake: Arc<dyn Fn(ShardId) + Send + Sync>) -> Self {
-        ToCores { inboxes, wake }
+        ToCores { inboxes, wake, on_core: None }
+    }
+
+    pub(crate) fn set_on_core(&mut self, core: Option<ShardId>) {
+        self.on_core = core;
+    }
+
+    pub(crate) fn is_on_core(&self) -> bool {
+        self.on_core.is_some()
     }
 
     pub(crate) fn wake(&self, core: ShardId) {
@@ -288,7 +300,9 @@ impl ToCores {
     /// Sends a message to a core and wakes it. Never waits. A core that has ended ignores it.
     pub(crate) fn tell(&self, core: ShardId, message: ToCore) {
         let _ended = self.inboxes[core].send(message);
-        (self.wake)(core);
+        if self.on_core != Some(core) {
+            self.wake(core);
+        }
     }
 
     /// Like [`ToCores::tell`], for every core.

@@ -224,7 +224,7 @@ impl ToPeers {
 
     /// Whether a core may handle the message in the thread's place.
     pub(crate) fn may_be_relayed(&self) -> bool {
-        self.is_for_stream() || matches!(self, ToPeers::Durable | ToPeers::Wait(_))
+        self.is_for_stream() || matches!(self, ToPeers::Durable | ToPeers::Wait(_) | ToPeers::Applied { .. })
     }
 
     /// Whether the message only adds commands or a barrier to the stream.
@@ -404,6 +404,8 @@ pub(crate) struct Mailbox {
     rests: AtomicBool,
     /// An urgent message has come since the thread last woke up.
     has_urgent: AtomicBool,
+    /// The first core has seen bytes on a link that is [lent](crate::peers::lending) to it.
+    has_link_input: AtomicBool,
 }
 
 impl Mailbox {
@@ -417,6 +419,7 @@ impl Mailbox {
                 asleep: AtomicBool::new(false),
                 rests: AtomicBool::new(false),
                 has_urgent: AtomicBool::new(false),
+                has_link_input: AtomicBool::new(false),
             },
             received,
         )
@@ -445,6 +448,23 @@ impl Mailbox {
         if !self.relay.get().and_then(Weak::upgrade).is_some_and(|peers| peers.relay(core)) {
             self.ring(true);
         }
+    }
+
+    /// [`Mailbox::queue`] and [`Mailbox::relay`] in one.
+    pub(crate) fn tell_on(&self, core: ShardId, message: ToPeers) {
+        if self.queue(message) {
+            self.relay(core);
+        }
+    }
+
+    /// Has the links read that are lent to the first core, which calls this.
+    pub(crate) fn read_links(&self) {
+        self.has_link_input.store(true, Ordering::Release);
+        self.relay(ShardId::FIRST);
+    }
+
+    pub(crate) fn take_link_input(&self) -> bool {
+        self.has_link_input.load(Ordering::Relaxed) && self.has_link_input.swap(false, Ordering::AcqRel)
     }
 
     pub(crate) fn set_relay(&self, relay: Weak<dyn Relay>) {

@@ -5,6 +5,7 @@ use super::outbox::Outbox;
 use super::relay::SharedPeers;
 use super::sockets::Sockets;
 use super::transport::{Ends, Owner};
+use super::wire::Wire;
 use crate::observe::clock::SteadyMs;
 use crate::observe::log;
 use kvshard::keyspace::ClientId;
@@ -34,11 +35,24 @@ impl PeersDriver {
 
 impl Owner for PeersDriver {
     fn connected(&mut self, now: i64, connection: ClientId, connected: Result<Ends, String>) {
-        self.step(|peers| peers.connected(now, connection, connected));
+        self.step(|peers| {
+            if connected.is_err() {
+                peers.transport.give_up(connection);
+            }
+            peers.connected(now, connection, connected);
+        });
     }
 
     fn accepted(&mut self, now: i64, connection: ClientId, ends: &Ends) {
         self.step(|peers| peers.accepted(now, connection, ends));
+    }
+
+    fn opened(&mut self, connection: ClientId, wire: &Arc<Wire>) {
+        self.step(|peers| peers.transport.note_opened(connection, wire));
+    }
+
+    fn take_reading(&mut self, connection: ClientId) -> bool {
+        self.step(|peers| peers.lend(connection))
     }
 
     fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]) {

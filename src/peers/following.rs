@@ -111,6 +111,10 @@ impl Following {
         self.connection == Some(connection)
     }
 
+    pub(super) fn connection(&self) -> Option<ClientId> {
+        self.connection
+    }
+
     pub(super) fn is_starting(&self) -> bool {
         self.is_starting
     }

@@ -27,6 +27,7 @@ pub(crate) mod executor;
 mod fencing;
 mod following;
 mod imports;
+pub(crate) mod lending;
 mod majority;
 pub(crate) mod member;
 pub(crate) mod migration;
@@ -48,6 +49,7 @@ mod timeline;
 mod transfers;
 pub(crate) mod transport;
 mod waits;
+mod wire;
 
 use crate::core::shared::Node;
 use crate::exchange::coordinator::{ToCore, ToCores};
@@ -96,6 +98,7 @@ pub(crate) struct Peers<T> {
     awaited: Option<u64>,
     /// Established connections to replicas and to the primary.
     connections: Established,
+    reader: lending::Reader,
     snapshot: SnapshotQueue,
     spill: spill::SpillFile,
     waits: Waits,
@@ -156,6 +159,7 @@ impl<T: Transport> Peers<T> {
             not_durable: VecDeque::new(),
             awaited: None,
             connections: BTreeMap::new(),
+            reader: lending::Reader::default(),
             snapshot: SnapshotQueue::default(),
             spill: spill::SpillFile::default(),
             waits: Waits::default(),
@@ -187,10 +191,10 @@ impl<T: Transport> Peers<T> {
     /// Posts the commands fed so far to the replicas. To be called when the queue is empty, so that many commands leave at once.
     /// Returns the place for [`Peers::note_sent`], if replies wait for that.
     pub(crate) fn end_round(&mut self) -> Option<u64> {
+        self.read_reported();
         self.stream_on();
         for (connection, bytes) in self.transport.flush() {
-            self.context.node.replication.traffic.sent(bytes);
-            self.sent_to_replica(connection, bytes);
+            self.sent(self.context.now, connection, bytes);
         }
         if self.machine.endpoint().primary().is_streaming() {
             self.pump_snapshot();
@@ -236,6 +240,7 @@ impl<T: Transport> Peers<T> {
         self.context.now = now;
         self.context.node.replication.traffic.sample(SteadyMs(now));
         self.follow_wall_clock();
+        self.look_at_reader();
         self.take_durable();
         if let Some(place) = self.end_round() {
             self.note_sent(place);

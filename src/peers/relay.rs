@@ -1,6 +1,7 @@
-//! While the peers thread sleeps, a core that has fed a short window sends it to the replicas itself.
+//! While the peers thread sleeps, a core does its short steps itself: it sends a window that it has fed, and handles the bytes of the
+//! links that are [lent](super::lending) to it.
 //!
-//! Replies wait for the stream. Waking the thread, and being woken by it, costs several times as much as the send. The core takes the
+//! Replies wait for these steps. Waking the thread, and being woken by it, costs several times as much. The core takes the
 //! queue's messages exactly as the thread would. It leaves all that may wait for a disk or needs the executor, and wakes the thread for that.
 
 use super::Peers;
@@ -32,8 +33,13 @@ impl<T: Transport + Send + 'static> SharedPeers<T> {
         shared
     }
 
+    /// For the thread, which first ends the group's step that a core has begun.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Peers<T>> {
-        wait::lock(&self.peers)
+        let mut peers = wait::lock(&self.peers);
+        if peers.majority.awaits_thread() {
+            peers.step_group();
+        }
+        peers
     }
 
     /// The thread calls this when it has woken up, before it reads the queue.
@@ -49,23 +55,12 @@ impl<T: Transport + Send> Relay for SharedPeers<T> {
             return false;
         }
         let _account = Account::Replication.enter();
-        for message in self.messages.try_iter().take(self.messages.len()) {
-            if !peers.may_relay(&message) {
-                *left = Some(message);
-                return false;
-            }
-            peers.take(SteadyMs::now().0, message);
-        }
-        let awaited = peers.end_round();
-        if !peers.transport.is_flushed() {
-            peers.awaited = awaited;
-            return false;
-        }
-        let sleepers = awaited.map(|place| peers.context.node.order.note_sent(place)).unwrap_or_default();
-        for other in sleepers.into_iter().filter(|other| *other != core) {
-            peers.context.to_cores.wake(other);
-        }
-        true
+        peers.context.now = SteadyMs::now().0;
+        peers.context.to_cores.set_on_core(Some(core));
+        *left = peers.take_on_core(&self.messages);
+        let is_done = left.is_none() && peers.end_round_on_core(core);
+        peers.context.to_cores.set_on_core(None);
+        is_done
     }
 
     #[cfg(test)]
@@ -75,18 +70,52 @@ impl<T: Transport + Send> Relay for SharedPeers<T> {
 }
 
 impl<T: Transport> Peers<T> {
+    /// Returns the first message that is left to the thread.
+    fn take_on_core(&mut self, messages: &Receiver<ToPeers>) -> Option<ToPeers> {
+        for message in messages.try_iter().take(messages.len()) {
+            if !self.may_relay(&message) || self.majority.awaits_thread() {
+                return Some(message);
+            }
+            self.take(self.context.now, message);
+        }
+        None
+    }
+
+    /// False: the thread has to go on.
+    fn end_round_on_core(&mut self, core: ShardId) -> bool {
+        let awaited = self.end_round();
+        if !self.transport.is_flushed() || self.majority.awaits_thread() {
+            self.awaited = awaited;
+            return false;
+        }
+        let sleepers = awaited.map(|place| self.context.node.order.note_sent(place)).unwrap_or_default();
+        for other in sleepers.into_iter().filter(|other| *other != core) {
+            self.context.to_cores.wake(other);
+        }
+        true
+    }
+
     fn may_be_relayed(&self) -> bool {
         let replication = &self.context.node.replication;
         replication.mailbox().is_asleep()
             && replication.queued_bytes.load(Ordering::Relaxed) <= RELAYED_BYTES_MAX
-            && (self.majority.is_off(&self.context) || (self.majority.serves() && !self.context.config.syncs_always()))
-            && (self.position_file.is_open() || !self.context.node.persistence.is_appended())
-            && !self.machine.endpoint().primary().is_streaming()
+            && self.may_run_on_core()
+            && !self.majority.awaits_thread()
             && self.not_durable.iter().all(|message| self.may_relay(message))
     }
 
-    /// A step of the group may wait for a disk.
+    /// Whether the end of a round neither waits for a disk nor passes a snapshot on.
+    pub(super) fn may_run_on_core(&self) -> bool {
+        let has_quick_record = (self.position_file.is_open() || !self.context.node.persistence.is_appended())
+            && (self.majority.is_off(&self.context) || (self.majority.serves() && !self.context.config.syncs_always()));
+        (self.machine.endpoint().is_replica() || has_quick_record) && !self.machine.endpoint().primary().is_streaming()
+    }
+
+    /// Applied parts make room for further ones, and the thread fetches those of a long stream.
     fn may_relay(&self, message: &ToPeers) -> bool {
-        message.is_for_stream() || (self.majority.is_off(&self.context) && message.may_be_relayed())
+        match message {
+            ToPeers::Applied { .. } => self.following.connection().is_some_and(|primary| self.transport.is_lent(primary)),
+            _ => message.may_be_relayed(),
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::tasks::{self, Listener, Stream, spawn};
 use super::transport::{Ends, Owner, Post, Purpose, Transport};
+use super::wire::Wire;
 use crate::core::shared::Node;
 use crate::observe::clock::SteadyMs;
 use crate::observe::log;
@@ -61,7 +62,15 @@ struct Open {
     /// The queue of the task that writes.
     posts: Sender<Post>,
     /// `None` while the connection is being made.
-    socket: Option<Socket>,
+    wire: Option<Arc<Wire>>,
+    /// Lets the task that reads go on, after the owner has taken the reading.
+    recalls: Sender<()>,
+}
+
+/// What a connection's tasks wait for.
+struct Queues {
+    posted: Receiver<Post>,
+    recalled: Receiver<()>,
 }
 
 impl Sockets {
@@ -76,10 +85,11 @@ impl Sockets {
 }
 
 impl Connections {
-    fn open(&self, connection: ClientId, socket: Option<Socket>) -> Receiver<Post> {
+    fn open(&self, connection: ClientId) -> Queues {
         let (posts, posted) = async_channel::unbounded();
-        self.by_id.borrow_mut().insert(connection, Open { posts, socket });
-        posted
+        let (recalls, recalled) = async_channel::bounded(1);
+        self.by_id.borrow_mut().insert(connection, Open { posts, wire: None, recalls });
+        Queues { posted, recalled }
     }
 
     fn post(&self, connection: ClientId, post: Post) {
@@ -98,9 +108,9 @@ impl Connections {
     }
 
     fn shut_down(&self, connection: ClientId) {
-        if let Some(Open { socket: Some(socket), .. }) = self.by_id.borrow_mut().remove(&connection) {
+        if let Some(Open { wire: Some(wire), .. }) = self.by_id.borrow_mut().remove(&connection) {
             // This ends the read task; the write task ends because `posts` is dropped.
-            let _already = socket.shutdown(Shutdown::Both);
+            let _already = wire.socket.shutdown(Shutdown::Both);
         }
     }
 }
@@ -108,9 +118,9 @@ impl Connections {
 impl Transport for Sockets {
     fn connect(&mut self, connection: ClientId, to: &Address, purpose: Purpose) {
         if let Some(owner) = self.owner.upgrade() {
-            let posted = self.connections.open(connection, None);
+            let queues = self.connections.open(connection);
             let line = Line { owner, connections: self.connections.clone(), connection };
-            spawn(connect(line, to.clone(), purpose, self.node.clone(), posted));
+            spawn(connect(line, to.clone(), purpose, self.node.clone(), queues));
         }
     }
 
@@ -121,9 +131,9 @@ impl Transport for Sockets {
             let _sooner_with = own.set_tcp_nodelay(false);
         }
         if let Some(owner) = self.owner.upgrade() {
-            let posted = self.connections.open(connection, Some(own));
+            let queues = self.connections.open(connection);
             let line = Line { owner, connections: self.connections.clone(), connection };
-            serve(line, stream, tls, posted);
+            serve(line, stream, Wire::new(own, tls), queues);
         }
         Ok(())
     }
@@ -133,14 +143,20 @@ impl Transport for Sockets {
     }
 
     fn reset(&mut self, connection: ClientId) {
-        if let Some(Open { socket: Some(socket), .. }) = self.connections.by_id.borrow().get(&connection) {
-            let _closed_already = socket.set_linger(Some(Duration::ZERO));
+        if let Some(Open { wire: Some(wire), .. }) = self.connections.by_id.borrow().get(&connection) {
+            let _closed_already = wire.socket.set_linger(Some(Duration::ZERO));
         }
         self.shut_down(connection);
     }
 
     fn shut_down(&mut self, connection: ClientId) {
         self.connections.shut_down(connection);
+    }
+
+    fn recall(&mut self, connection: ClientId) {
+        if let Some(open) = self.connections.by_id.borrow().get(&connection) {
+            let _has_ended = open.recalls.try_send(());
+        }
     }
 }
 
@@ -159,34 +175,20 @@ impl Line {
     }
 
     /// An error is a fault of TLS.
-    fn received(&self, bytes: &[u8], tls: &Tls) -> Result<(), String> {
-        let mut plain = Vec::new();
-        if let Some(session) = tls {
-            session.borrow_mut().decrypt(bytes, &mut plain).inspect_err(|why| self.connections.warn(why))?;
-            self.send_due(tls);
-        }
-        let bytes = if tls.is_some() { &plain } else { bytes };
-        if !bytes.is_empty() {
-            self.owner.borrow_mut().received(SteadyMs::now().0, self.connection, bytes);
+    fn received(&self, bytes: &[u8], wire: &Wire) -> Result<(), String> {
+        let plain = wire.decrypt(bytes).inspect_err(|why| self.connections.warn(why))?;
+        self.send_due(wire);
+        if !plain.is_empty() {
+            self.owner.borrow_mut().received(SteadyMs::now().0, self.connection, &plain);
         }
         Ok(())
     }
 
     /// Has the write task send what the session has to say by itself.
-    fn send_due(&self, tls: &Tls) {
-        if tls.as_ref().is_some_and(|session| session.borrow().has_output()) {
+    fn send_due(&self, wire: &Wire) {
+        if wire.has_output() {
             self.connections.post(self.connection, Post::Bytes(Vec::new().into()));
         }
-    }
-
-    /// Sends what the socket takes at once, as glommio has no vectored writes. Returns its length. An error is left to the next write.
-    fn send_now(&self, parts: &[&[u8]]) -> usize {
-        let slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
-        let connections = self.connections.by_id.borrow();
-        let socket = connections.get(&self.connection).and_then(|open| open.socket.as_ref());
-        socket
-            .and_then(|socket| socket.send_vectored_with_flags(&slices, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL).ok())
-            .unwrap_or(0)
     }
 
     fn sent(&self, bytes: u64) {
@@ -194,7 +196,7 @@ impl Line {
     }
 }
 
-async fn connect(line: Line, to: Address, purpose: Purpose, node: Arc<Node>, posted: Receiver<Post>) {
+async fn connect(line: Line, to: Address, purpose: Purpose, node: Arc<Node>, queues: Queues) {
     let config = node.current_config();
     let is_encrypted = match purpose {
         Purpose::Replication => config.tls_replication,
@@ -202,7 +204,6 @@ async fn connect(line: Line, to: Address, purpose: Purpose, node: Arc<Node>, pos
     };
     let tls = if_wanted(is_encrypted, || node.tls.get()?.connect(&to.host));
     let connected = connect_to(to, &config).await.and_then(|connected| Ok((connected, tls?)));
-    let tell = |connected| line.owner.borrow_mut().connected(SteadyMs::now().0, line.connection, connected);
     // The connection may have been shut down meanwhile.
     if !line.connections.by_id.borrow().contains_key(&line.connection) {
         return;
@@ -210,15 +211,13 @@ async fn connect(line: Line, to: Address, purpose: Purpose, node: Arc<Node>, pos
     match connected {
         Ok(((stream, socket), tls)) => {
             let ends = ends(&socket);
-            if let Some(open) = line.connections.by_id.borrow_mut().get_mut(&line.connection) {
-                open.socket = Some(socket);
-            }
-            tell(Ok(ends));
-            serve(line, stream, tls, posted);
+            let told = line.clone();
+            serve(line, stream, Wire::new(socket, tls), queues);
+            told.owner.borrow_mut().connected(SteadyMs::now().0, told.connection, Ok(ends));
         }
         Err(error) => {
             line.connections.shut_down(line.connection);
-            tell(Err(os_reason(&error)));
+            line.owner.borrow_mut().connected(SteadyMs::now().0, line.connection, Err(os_reason(&error)));
         }
     }
 }
@@ -246,9 +245,9 @@ async fn accept(listener: Listener, node: Arc<Node>, owner: Weak<RefCell<dyn Own
         let _slower_without = socket.set_tcp_nodelay(true);
         let connection = node.clients.new_id();
         let ends = ends(&socket);
-        let posted = connections.open(connection, Some(socket));
+        let line = Line { owner: owner.clone(), connections: connections.clone(), connection };
+        serve(line, stream, Wire::new(socket, tls), connections.open(connection));
         owner.borrow_mut().accepted(SteadyMs::now().0, connection, &ends);
-        serve(Line { owner, connections: connections.clone(), connection }, stream, tls, posted);
     }
 }
 
@@ -341,52 +340,53 @@ async fn connect_bound(own: SocketAddr, to: SocketAddr, patience: Duration) -> i
     Ok(socket)
 }
 
-/// The session that the two tasks of a connection share. `None`: it is not encrypted.
-type Tls = Option<Rc<RefCell<Box<Session>>>>;
-
-fn serve(line: Line, stream: Stream, tls: Option<Box<Session>>, posted: Receiver<Post>) {
+/// Starts a connection's tasks. They do not run before the caller awaits.
+fn serve(line: Line, stream: Stream, wire: Wire, Queues { posted, recalled }: Queues) {
     let (reads, socket) = io::split(stream);
-    let tls = tls.map(|session| Rc::new(RefCell::new(session)));
-    line.send_due(&tls);
-    spawn(read(line.clone(), reads, tls.clone()));
-    spawn(write(line, Writer { socket, tls }, posted));
+    let wire = Arc::new(wire);
+    if let Some(open) = line.connections.by_id.borrow_mut().get_mut(&line.connection) {
+        open.wire = Some(wire.clone());
+    }
+    line.send_due(&wire);
+    spawn(read(line.clone(), reads, wire.clone(), recalled));
+    spawn(write(line, Writer { socket, wire }, posted));
 }
 
 /// The half of a connection that sends.
 struct Writer {
     socket: io::WriteHalf<Stream>,
-    tls: Tls,
+    wire: Arc<Wire>,
 }
 
 impl Writer {
     async fn write_all(&mut self, plain: &[u8]) -> io::Result<()> {
-        let Some(tls) = &self.tls else { return self.socket.write_all(plain).await };
-        let mut encrypted = Vec::new();
-        tls.borrow_mut().encrypt(plain, &mut encrypted);
-        self.socket.write_all(&encrypted).await
+        self.socket.write_all(&self.wire.begin_write(plain)).await?;
+        self.wire.end_write();
+        Ok(())
     }
 
-    /// Tells the other side of an encrypted connection that it has got everything.
     async fn end(&mut self) {
-        let farewell = self.tls.as_ref().map(|tls| tls.borrow_mut().farewell());
-        let _gone_already = self.socket.write_all(&farewell.unwrap_or_default()).await;
+        let _gone_already = self.socket.write_all(&self.wire.farewell()).await;
     }
 }
 
-async fn read(line: Line, mut socket: io::ReadHalf<Stream>, tls: Tls) {
+async fn read(line: Line, mut socket: io::ReadHalf<Stream>, wire: Arc<Wire>, recalled: Receiver<()>) {
+    line.owner.borrow_mut().opened(line.connection, &wire);
     let mut buffer = vec![0; READ_BYTES_MIN];
     let why = loop {
-        match socket.read(&mut buffer).await {
+        let len = match socket.read(&mut buffer).await {
             Ok(0) => break "Connection reset by peer".to_owned(),
-            Ok(len) => {
-                if let Err(why) = line.received(&buffer[..len], &tls) {
-                    break why;
-                }
-                if len == buffer.len() && len < READ_BYTES_MAX {
-                    buffer = vec![0; READ_BYTES_MAX];
-                }
-            }
+            Ok(len) => len,
             Err(error) => break os_reason(&error),
+        };
+        if let Err(why) = line.received(&buffer[..len], &wire) {
+            break why;
+        }
+        if len == buffer.len() && len < READ_BYTES_MAX {
+            buffer = vec![0; READ_BYTES_MAX];
+        }
+        if len < READ_BYTES_MIN && line.owner.borrow_mut().take_reading(line.connection) {
+            let _or_shut_down = recalled.recv().await;
         }
         tasks::share_thread().await;
         while !line.owner.borrow().wants_bytes(line.connection) {
@@ -446,7 +446,9 @@ async fn write_chunks(line: &Line, socket: &mut Writer, chunks: &[Chunk]) -> io:
     } else if let [only] = parts[..] {
         write_bytes(socket, only).await?;
     } else {
-        let sent = if socket.tls.is_none() { line.send_now(&parts) } else { 0 };
+        // glommio has no vectored writes.
+        let slices: Vec<_> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        let sent = if socket.wire.is_encrypted() { 0 } else { socket.wire.send_now(&slices) };
         if sent < len {
             socket.write_all(&parts.concat()[sent..]).await?;
         }

@@ -1,5 +1,6 @@
 //! [`Transport`]: the network as [`Peers`](super::Peers) uses it. In the node it is real sockets, in tests and simulations a model.
 
+use super::wire::Wire;
 use crate::tls::Session;
 use kvmachine::Address;
 use kvreplication::backlog::Chunk;
@@ -28,7 +29,7 @@ pub(crate) trait Transport {
         self.shut_down(connection);
     }
 
-    /// Sends to replicas what their sockets take at once. Returns how many bytes each has taken, for which no `sent` follows.
+    /// Sends what the sockets of replication take at once. Returns how many bytes each has taken, for which no `sent` follows.
     fn flush(&mut self) -> Vec<(ClientId, u64)> {
         Vec::new()
     }
@@ -37,6 +38,18 @@ pub(crate) trait Transport {
     fn is_flushed(&self) -> bool {
         true
     }
+
+    /// Reads the connections that are [lent](super::lending). An error is a fault of TLS.
+    fn receive_lent(&mut self) -> Vec<(ClientId, Result<Vec<u8>, String>)> {
+        Vec::new()
+    }
+
+    fn is_lent(&self, _connection: ClientId) -> bool {
+        false
+    }
+
+    /// Has the peers thread read a connection again, if it is lent.
+    fn recall(&mut self, _connection: ClientId) {}
 }
 
 /// What a connection is for, which decides whether it is encrypted.
@@ -54,6 +67,12 @@ pub(crate) trait Owner {
     fn connected(&mut self, now: i64, connection: ClientId, connected: Result<Ends, String>);
     /// Another node has connected to a port of the executor's own: the bus of a cluster.
     fn accepted(&mut self, _now: i64, _connection: ClientId, _ends: &Ends) {}
+    /// A connection is about to be read and written.
+    fn opened(&mut self, _connection: ClientId, _wire: &Arc<Wire>) {}
+    /// Offers the reading of a connection whose last bytes were few. True: it is taken, until [`Transport::recall`].
+    fn take_reading(&mut self, _connection: ClientId) -> bool {
+        false
+    }
     fn received(&mut self, now: i64, connection: ClientId, bytes: &[u8]);
     /// `bytes` more of the posted bytes were written.
     fn sent(&mut self, now: i64, connection: ClientId, bytes: u64);

@@ -68,6 +68,8 @@ pub(crate) struct Epoll {
     pool: BufferPool,
     files: FileThreads,
     wake: Wake,
+    /// The descriptor of [`Kernel::watch`].
+    watch: Option<(RawFd, Token)>,
 }
 
 impl Epoll {
@@ -88,6 +90,7 @@ impl Epoll {
             pool: BufferPool::new(limits.buffers, limits.buffer_bytes, false)?,
             files: FileThreads::new(wake.clone()),
             wake,
+            watch: None,
         })
     }
 
@@ -222,6 +225,11 @@ impl Kernel for Epoll {
         self.arm_input(fd, token, Input::ReceiveOnce(bytes_max));
     }
 
+    fn watch(&mut self, fd: RawFd, token: Token) -> bool {
+        self.watch = control(&self.epoll, libc::EPOLL_CTL_ADD, fd, READABLE | libc::EPOLLET as u32).ok().map(|()| (fd, token));
+        self.watch.is_some()
+    }
+
     fn recv_now(&mut self, fd: RawFd, buffer: &mut Vec<u8>, most: usize) -> usize {
         syscalls::append_now(fd, buffer, most)
     }
@@ -295,6 +303,7 @@ impl Kernel for Epoll {
             // SAFETY: the kernel has written the first `count` events.
             let libc::epoll_event { events, u64: fd } = unsafe { event.assume_init() };
             let fd = fd as RawFd;
+            self.completed.extend(self.watch.filter(|(watched, _)| *watched == fd).map(|(_, token)| Completion::step(token, 0)));
             self.ready.extend((events & (WRITABLE | ENDED) != 0).then_some(Ready::Output(fd)));
             self.ready.extend((events & (READABLE | ENDED) != 0).then_some(Ready::Input { fd, repeats: REPEATS_MAX }));
         }

@@ -64,6 +64,11 @@ pub(crate) trait Kernel {
         0
     }
 
+    /// Completes, with `more`, whenever `fd` gets something to read. False: the kernel cannot do that.
+    fn watch(&mut self, _fd: RawFd, _token: Token) -> bool {
+        false
+    }
+
     fn recv_once(&mut self, fd: RawFd, _bytes_max: u32, token: Token) {
         self.recv(fd, token);
     }
@@ -84,6 +89,10 @@ impl Kernel for Ring {
 
     fn recv_once(&mut self, fd: RawFd, bytes_max: u32, token: Token) {
         self.recv_once(fd, bytes_max, token);
+    }
+
+    fn watch(&mut self, fd: RawFd, token: Token) -> bool {
+        self.watch(fd, token)
     }
 
     fn send_vectored_now(&mut self, fd: RawFd, pieces: &[IoSlice<'_>]) -> usize {

@@ -196,6 +196,14 @@ impl Ring {
         self.arm(entry.user_data(token.0));
     }
 
+    /// See [`Kernel::watch`](super::Kernel::watch). Every kernel with multishot accepts has multishot polls.
+    pub(crate) fn watch(&mut self, fd: RawFd, token: Token) -> bool {
+        if self.features.multishot_accept {
+            self.arm(opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).multi(true).build().user_data(token.0));
+        }
+        self.features.multishot_accept
+    }
+
     /// Receives into the ring's buffers, from a socket in blocking mode. Completes with [`Completion::received`], goes
     /// on as long as `more`, and ends with [`Errno::NOBUFS`] if all buffers are out.
     pub(crate) fn recv(&mut self, fd: RawFd, token: Token) {

@@ -5,7 +5,9 @@
 //! A long turn is cut into slices ([`mail`]).
 
 mod commit;
+mod links;
 mod mail;
+mod shutdown;
 mod tiering;
 mod tls;
 
@@ -32,7 +34,7 @@ use commit::Uncommitted;
 use kvheap::Account;
 use slab::Slab;
 use std::collections::VecDeque;
-use std::os::fd::RawFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +45,7 @@ mod kind {
     pub(crate) const SEND: u8 = 3;
     pub(crate) const LOG: u8 = 4;
     pub(crate) const TIER: u8 = 5;
+    pub(crate) const LINKS: u8 = 6;
 }
 
 const LOG_WRITE: Token = Token::new(kind::LOG, 0, 0);
@@ -69,10 +72,6 @@ const WAITING_BYTES_MAX: usize = 4 << 10;
 /// Bytes of queued output that are copied for one send: to be encrypted, or to wait for a majority.
 const ENCRYPTED_BYTES_MAX: usize = 128 << 10;
 const COMMITTED_BYTES_MAX: usize = 1 << 20;
-/// At shutdown, how long a core waits for the other cores to finish work that involves it.
-const LAST_MAIL_NANOS: u64 = 2_000_000_000;
-/// How long shutdown waits for the log to reach the disk.
-const LAST_WRITES_NANOS: u64 = 30_000_000_000;
 /// Clients with TLS beyond `maxclients` that may be in their handshake, to be told why they are refused.
 const SURPLUS_MAX: usize = 128;
 /// In a cluster, connections beyond `maxclients` that may wait for their first command, as they may be other nodes'.
@@ -100,6 +99,8 @@ pub(crate) struct Runtime<K> {
     last_cron_ms: SteadyMs,
     secured: tls::Secured,
     transfers: tiering::Transfers,
+    /// The descriptor that is watched for the [`links`].
+    links: Option<Arc<OwnedFd>>,
 }
 
 /// Sockets at which a core accepts connections.
@@ -152,6 +153,7 @@ impl<K: Kernel> Runtime<K> {
             last_cron_ms: SteadyMs::default(),
             secured: Default::default(),
             transfers: Default::default(),
+            links: None,
         }
     }
 
@@ -165,6 +167,7 @@ impl<K: Kernel> Runtime<K> {
             let mut busy = self.engine.turn();
             self.complete_all();
             busy |= self.secured.shake_hands(&mut self.engine);
+            self.take_links();
             busy |= self.engine.read_inbox();
             self.send_committed();
             busy |= self.engine.apply_stream();
@@ -296,6 +299,7 @@ impl<K: Kernel> Runtime<K> {
             kind::SEND => self.sent(completion),
             kind::LOG => self.logged(completion),
             kind::TIER => self.transfers.complete(&mut self.engine.host.core, completion),
+            kind::LINKS => self.links_readable(&completion),
             other => debug_assert!(false, "a completion of unknown kind {other}"),
         }
     }
@@ -707,74 +711,6 @@ impl<K: Kernel> Runtime<K> {
                 self.ring.close(fd);
             }
         }
-    }
-
-    /// At shutdown, keeps serving the other cores until all have finished their work in flight. Every acknowledged write is then
-    /// in a log.
-    fn end_together(&mut self) -> std::io::Result<()> {
-        let node = self.engine.host.core.view.node().clone();
-        let until = self.engine.host.core.view.time.nanos() + LAST_MAIL_NANOS;
-        let mut is_quiet = false;
-        while node.shutdown.quiet() < node.cores && self.engine.host.core.view.time.nanos() < until {
-            self.engine.resume_fetched();
-            self.read_last_mail();
-            self.transfers.begin(&mut self.ring, &mut self.engine.host.core);
-            self.engine.host.post_requests();
-            self.engine.host.deliver();
-            self.serve_log(true);
-            self.engine.host.post_all();
-            self.engine.host.mesh.wake_sleepers();
-            if !is_quiet && self.engine.has_finished_work() {
-                is_quiet = true;
-                node.shutdown.count_quiet();
-            }
-            self.ring.submit_and_wait(Some(Duration::from_micros(100)))?;
-            self.complete_output();
-        }
-        self.read_last_mail();
-        Ok(())
-    }
-
-    /// Handles the completions of log operations and sends during shutdown. Client input is ignored, because new commands would
-    /// not be logged.
-    fn complete_output(&mut self) {
-        self.engine.host.core.view.time.refresh();
-        while let Some(completion) = self.ring.next_completion() {
-            match completion.token.kind() {
-                kind::LOG => self.logged(completion),
-                kind::SEND => self.sent(completion),
-                kind::TIER => self.transfers.complete(&mut self.engine.host.core, completion),
-                _ => {}
-            }
-        }
-    }
-
-    /// Shuts the core down: writes the rest of the log, sends the remaining output, and closes all connections.
-    fn finish(mut self) -> std::io::Result<()> {
-        // After the last save all shards are still claimed, so no work is in flight between cores.
-        if !self.engine.host.core.view.node().persistence.phase().is_last_save() {
-            self.end_together()?;
-        }
-        self.engine.host.post_requests();
-        self.engine.read_light_mail();
-        self.engine.host.deliver();
-        let core = &mut self.engine.host.core;
-        core.journal.close_log(&core.view);
-        let until = self.engine.host.core.view.time.nanos() + LAST_WRITES_NANOS;
-        self.serve_log(true);
-        while !self.engine.host.core.journal.log.is_idle(true) && self.engine.host.core.view.time.nanos() < until {
-            self.ring.submit_and_wait(Some(Duration::from_millis(10)))?;
-            self.complete_output();
-            self.serve_log(true);
-        }
-        self.engine.host.post_all();
-        self.flush_output();
-        let fds: Vec<RawFd> =
-            self.engine.host.core.connections.clients().map(|(_, connection)| connection.link.socket.fd()).collect();
-        self.ring.submit_and_wait(Some(Duration::from_millis(1)))?;
-        fds.into_iter().for_each(|fd| self.ring.close(fd));
-        self.ring.submit();
-        Ok(())
     }
 }
 

@@ -31,6 +31,8 @@ pub(crate) type Worlds = [Rc<RefCell<World>>];
 /// The connections of one node to others.
 #[derive(Default)]
 pub(crate) struct Network {
+    /// Bytes that the first core was asked to read.
+    pub lent: Option<(ClientId, Vec<u8>)>,
     connections: Vec<Connection>,
     /// Events not yet delivered to the node's `Peers`.
     events: VecDeque<(ClientId, Event)>,
@@ -326,6 +328,14 @@ impl Transport for Way {
             }
             Post::End => connection.ends = true,
         }
+    }
+
+    fn receive_lent(&mut self) -> Vec<(ClientId, Result<Vec<u8>, String>)> {
+        Vec::from_iter(self.0.borrow_mut().network.lent.take().map(|(connection, bytes)| (connection, Ok(bytes))))
+    }
+
+    fn is_lent(&self, _: ClientId) -> bool {
+        self.0.borrow_mut().random.chance(50)
     }
 
     fn shut_down(&mut self, connection: ClientId) {

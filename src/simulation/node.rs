@@ -15,7 +15,7 @@ use crate::coroutines::node::{Started, Surroundings, listen, start};
 use crate::coroutines::{self, Thread, Wait, pause};
 use crate::dispatch::Engine;
 use crate::dispatch::mesh::{Mailbox, Mesh};
-use crate::exchange::coordinator::{Order, ToCores};
+use crate::exchange::coordinator::{Order, ToCore, ToCores};
 use crate::exchange::peers::ToPeers;
 use crate::exchange::replication::Replication;
 use crate::exchange::slots::NewestSlots;
@@ -300,9 +300,10 @@ fn run_peers(
     world: &Rc<RefCell<World>>,
 ) {
     let mut ids = Random::new(world.borrow_mut().random.next());
+    let mut random = Random::new(world.borrow_mut().random.next());
     let disk = Box::new(SlowDisk { world: SendWrapper::new(world.clone()) });
     let way = Way(SendWrapper::new(world.clone()));
-    let peers = Peers::new(SteadyMs::now().0, node.clone(), to_cores, move || new_id(&mut ids), way, disk, member);
+    let peers = Peers::new(SteadyMs::now().0, node.clone(), to_cores.clone(), move || new_id(&mut ids), way, disk, member);
     let shared = SharedPeers::offer(peers, messages.clone());
     let mailbox = node.replication.mailbox();
     let mut tick = now() + TICK;
@@ -312,7 +313,14 @@ fn run_peers(
         if left.is_none() {
             let event = world.borrow_mut().network.next_event(|connection| peers.wants_bytes(connection));
             if let Some((connection, event)) = event {
-                tell(&mut peers, connection, event);
+                peers.read_lent();
+                match event {
+                    Event::Received(bytes) if peers.is_in_step(connection) && random.chance(50) => {
+                        world.borrow_mut().network.lent = Some((connection, bytes));
+                        to_cores.tell(ShardId::FIRST, ToCore::ReadLinks(None));
+                    }
+                    event => tell(&mut peers, connection, event),
+                }
                 continue;
             }
         }

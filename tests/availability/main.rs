@@ -26,6 +26,7 @@ mod kubernetes;
 mod later_cluster;
 mod later_data;
 mod later_sentinel;
+mod links_in_step;
 mod log_position;
 mod majority;
 mod majority_cluster;

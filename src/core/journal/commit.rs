@@ -45,6 +45,11 @@ impl Tickets {
     }
 
     #[inline]
+    pub(crate) fn has_returned(&self) -> bool {
+        !self.returned.is_empty()
+    }
+
+    #[inline]
     pub(crate) fn next_returned(&mut self) -> Option<(u64, Tenure)> {
         self.returned.pop_front()
     }

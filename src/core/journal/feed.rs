@@ -131,10 +131,7 @@ impl Journal {
         view.node().replication.begin_to_serve();
         let PlacePart { effects, notices, .. } = &mut self.feed.part;
         if effects.is_empty() && notices.is_empty() && !self.feed.has_writes && view.node().order.is_fed() {
-            let mailbox = view.node().replication.mailbox();
-            if mailbox.queue(message) {
-                mailbox.relay(view.id());
-            }
+            view.node().replication.mailbox().tell_on(view.id(), message);
         } else {
             notices.push(Notice::ToPeers(message));
         }

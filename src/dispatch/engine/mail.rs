@@ -188,10 +188,11 @@ impl Engine {
         !self.host.mesh.awaits_answers() && !self.host.has_outgoing() && !self.txns.has_granted() && !self.has_left_work()
     }
 
-    /// Handles the messages in the inbox. True if there were any.
+    /// Handles the messages in the inbox. True if they may have left work that the rest of this turn does not do.
     pub(crate) fn read_inbox(&mut self) -> bool {
         let mut any = false;
         while let Some(message) = self.host.core.requests.next_message() {
+            any |= !matches!(message, ToCore::Apply { .. } | ToCore::Reply { .. } | ToCore::Committed { .. });
             let core = &mut self.host.core;
             let mesh = &mut self.host.mesh;
             match message {
@@ -213,6 +214,7 @@ impl Engine {
                 ToCore::MarkIfQuiet { mark, checkpoint, feeds } => {
                     core.journal.mark_if_quiet(&core.view, &mut core.store, &mark, checkpoint, feeds)
                 }
+                ToCore::ReadLinks(readiness) => core.requests.links_to_read = Some(readiness),
                 ToCore::MarkEnd(mark) => core.journal.mark_log(&core.view, &mark, None),
                 ToCore::Committed { ticket, tenure } => core.journal.tickets.take_back(ticket, tenure),
                 ToCore::TenureBegins(tenure) => core.connections.begin_tenure(tenure),
@@ -248,7 +250,6 @@ impl Engine {
                 }
             }
             self.settle();
-            any = true;
         }
         any | self.continue_loading()
     }
@@ -301,7 +302,8 @@ impl Engine {
         }
     }
 
-    /// Applies as much of the primary's stream as can begin, for up to the length of a turn. True if it made progress.
+    /// Applies as much of the primary's stream as can begin, for up to the length of a turn. True if it made progress, and
+    /// has more to apply.
     #[inline]
     pub(crate) fn apply_stream(&mut self) -> bool {
         if !self.apply_stretch() {
@@ -309,7 +311,7 @@ impl Engine {
         }
         let until = self.host.core.view.time.nanos() + TURN_NANOS_MAX;
         while self.apply_stretch() && self.host.core.view.time.nanos() < until {}
-        true
+        !self.applier.is_empty()
     }
 
     #[inline]

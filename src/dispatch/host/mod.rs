@@ -303,11 +303,12 @@ impl Host {
 
 /// The report for the parts of the core that no room drives.
 #[inline]
-fn outlook_of_core(Core { view, store, connections, requests, .. }: &Core) -> Outlook {
+fn outlook_of_core(Core { view, store, connections, requests, journal, .. }: &Core) -> Outlook {
     let stalled = &connections.stalled;
+    let has_news = requests.has_messages() || requests.links_to_read.is_some() || journal.tickets.has_returned();
     let has_input = stalled.has(WaitsFor::NextTurn) || stalled.has_resumed();
     let has_slices = store.has_trash() || search::has_upkeep(store);
-    Outlook::DUE_NOW.when(has_input || store.reads.has_news() || requests.is_turn_due)
+    Outlook::DUE_NOW.when(has_input || store.reads.has_news() || requests.is_turn_due || has_news)
         | (Outlook::due_in(SHORT_SLEEP) | Outlook::OWN_THREAD).when(has_slices)
         | Outlook::due_in(POLL).when(view.conditions().is_throttled || stalled.has_polling() || store.reads.awaits_writes())
         | Outlook::due_in_if_any(stalled.has_paused().then(|| view.until_pause_ends()))

@@ -76,7 +76,7 @@ pub(crate) struct Applier {
 
 impl Applier {
     /// No part is queued or in progress.
-    fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.is_between_parts()
     }
 
@@ -219,7 +219,7 @@ impl Applier {
         let index = self.connect(view, connections);
         let applied = self.take_applied(&connections[index]);
         if let Some((parts, end)) = applied {
-            view.node().replication.tell_now(ToPeers::Applied { parts, end });
+            view.node().replication.mailbox().tell_on(view.id(), ToPeers::Applied { parts, end });
         }
         // During DEBUG RELOAD or DEBUG LOADAOF on a replica the next part must wait: the data set being loaded would not contain
         // it.

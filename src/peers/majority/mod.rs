@@ -27,7 +27,7 @@ use kvreplication::majority::member::{Phase, Status};
 use kvreplication::majority::progress::{self, Tracker};
 use kvreplication::majority::roster::MemberId;
 use kvreplication::majority::saved::{Found, Saved};
-use kvreplication::majority::storage::Data;
+use kvreplication::majority::storage::{Data, Write};
 use logged::Logged;
 use state_file::StateFile;
 use std::sync::atomic::Ordering;
@@ -52,6 +52,8 @@ pub(super) struct Majority {
     has_own_writes: bool,
     /// The mode has been on in this process.
     has_begun: bool,
+    /// The next output, which a core has left to the peers thread.
+    left: Option<Output<Waiter>>,
 }
 
 impl Majority {
@@ -61,6 +63,10 @@ impl Majority {
 
     pub(super) fn is_off(&self, context: &Context) -> bool {
         self.wanted_group(context).is_none() && !context.config.commits_by_majority()
+    }
+
+    pub(super) fn awaits_thread(&self) -> bool {
+        self.left.is_some()
     }
 
     pub(super) fn serves(&self) -> bool {
@@ -108,15 +114,17 @@ impl<T: Transport> Peers<T> {
         if !self.context.node.replication.has_started.load(Ordering::Acquire) || self.following.is_starting() {
             return;
         }
+        let mut has_changed = self.majority.awaits_thread() && self.perform_group_outputs();
         self.begin_if_wanted();
-        if self.majority.consensus.is_off() && self.majority.orders.is_empty() {
+        if !has_changed && self.majority.consensus.is_off() && self.majority.orders.is_empty() {
             return self.majority.publish_service(&self.context);
         }
-        let mut has_changed = false;
-        while self.step_consensus() {
+        while !self.majority.awaits_thread() && self.step_consensus() {
             has_changed = true;
         }
-        if has_changed {
+        if self.majority.awaits_thread() {
+            return;
+        } else if has_changed {
             self.settle();
         }
         self.talk();
@@ -142,8 +150,24 @@ impl<T: Transport> Peers<T> {
         let facts = self.facts();
         self.majority.consensus.step(self.context.node.steady_ms(), &self.machine, &facts);
         self.majority.publish_service(&self.context);
+        self.perform_group_outputs()
+    }
+
+    /// True if an output has changed the facts. A core stops before one that may wait for the disk.
+    fn perform_group_outputs(&mut self) -> bool {
         let mut has_changed = false;
-        while let Some(output) = self.majority.consensus.next_output() {
+        while let Some(output) = self.majority.left.take().or_else(|| self.majority.consensus.next_output()) {
+            let is_quick = matches!(
+                output,
+                Output::Vouch(_)
+                    | Output::Release(..)
+                    | Output::Store(Write::Acked(_))
+                    | Output::StoreProgress(progress::Write::At(..))
+            );
+            if !is_quick && self.context.to_cores.is_on_core() {
+                self.majority.left = Some(output);
+                break;
+            }
             has_changed |= self.perform_for_group(output);
         }
         has_changed
