@@ -40,8 +40,8 @@ const OPEN_PLACES_MAX: u64 = 16;
 pub(crate) enum PlaceNeed {
     #[default]
     None,
-    /// A place for work that changes no data. No reply waits for it.
-    Reads,
+    /// A place for notices, and for effects that change no data. No reply waits for it.
+    Messages,
     Writes,
 }
 
@@ -230,8 +230,8 @@ impl CommitOrder {
         Marker { place, need }
     }
 
-    /// Takes a core's new `parts`, the windows that it has `appended`, and the ids of those that are `written` now. Returns its next
-    /// tasks. Adds the cores to wake to `woken`.
+    /// Takes a core's new `parts`, the windows that it has `appended`, and the ids of those that are `written` now. Puts its next
+    /// tasks in `tasks`, which must be empty. Returns the cores to wake.
     pub(crate) fn deliver(
         &self,
         core: ShardId,
@@ -239,8 +239,9 @@ impl CommitOrder {
         appended: impl Iterator<Item = Appended>,
         written: impl Iterator<Item = u64>,
         outlets: Outlets<'_>,
-        woken: &mut Vec<ShardId>,
-    ) -> Vec<LogTask> {
+        tasks: &mut Vec<LogTask>,
+    ) -> Vec<ShardId> {
+        let mut woken = Vec::new();
         let mut places = self.lock();
         for (place, part) in parts {
             let at = (place - places.cut - 1) as usize;
@@ -263,7 +264,7 @@ impl CommitOrder {
                 woken.push(other);
             }
         }
-        let tasks = std::mem::take(&mut places.tasks[core]);
+        std::mem::swap(tasks, &mut places.tasks[core]);
         self.has_tasks[core].store(false, Ordering::Relaxed);
         places.feed_appended(outlets);
         places.pass_written(outlets.replication);
@@ -272,12 +273,12 @@ impl CommitOrder {
         if self.is_lagging() != is_lagging {
             self.is_lagging.store(is_lagging, Ordering::Relaxed);
         }
-        self.commit(&mut places, woken);
+        self.commit(&mut places, &mut woken);
         if std::mem::take(&mut places.is_relay_due) {
             drop(places);
             outlets.replication.mailbox().relay(core);
         }
-        tasks
+        woken
     }
 
     /// Whether another core has left tasks for `core`.

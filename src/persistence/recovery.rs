@@ -3,9 +3,8 @@
 
 use super::aof_reader::{Annotation, Command};
 use super::checkpoint::Trail;
-use super::legacy::operations::{self, Completion, Disagreement};
-use super::legacy::places::Brackets;
-use super::legacy::spanning::{Decoder, END_MARK, OperationId, Record};
+use super::legacy::spanning::OperationId;
+use super::legacy::{self, Completion, Disagreement, Notes};
 use super::segment::{AFTER, Damage, Line, SETTLED, SegmentSeq, number};
 use super::windows::Windows;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,15 +21,11 @@ pub(crate) struct Contents {
     pub after: Option<(SegmentSeq, u64)>,
     /// The segment's length up to the end of its last whole block.
     pub bytes: u64,
-    /// The operations whose whole block is here, each with the offset of its block.
-    pub records: Vec<(u64, Record)>,
-    /// The operations of which only the line behind the block is left.
-    pub removed: BTreeSet<OperationId>,
     /// `--check-aof` is about to cut the segment at `bytes`. A block that it lacks then is lost, and no user has removed it.
     pub is_to_be_cut: bool,
     pub trail: Trail,
     pub windows: Windows,
-    pub brackets: Brackets,
+    pub legacy: Notes,
 }
 
 impl Contents {
@@ -54,14 +49,11 @@ impl Contents {
     }
 }
 
-/// Collects a segment's [`Contents`] while it is read. A record counts when its block has ended.
+/// Collects a segment's [`Contents`] while it is read.
 #[derive(Debug)]
 pub(crate) struct Survey {
-    decoder: Decoder,
-    /// Records of the block in progress.
-    pending: Vec<(u64, Record)>,
     contents: Contents,
-    knows_segment: bool,
+    legacy: legacy::Survey,
 }
 
 impl Survey {
@@ -72,19 +64,17 @@ impl Survey {
             head_bytes: 0,
             after: None,
             bytes: 0,
-            records: Vec::new(),
-            removed: BTreeSet::new(),
             is_to_be_cut: false,
             trail: Trail::default(),
             windows: Windows::default(),
-            brackets: Brackets::default(),
+            legacy: Notes::default(),
         };
-        Survey { decoder: Decoder::default(), pending: Vec::new(), contents, knows_segment: true }
+        Survey { contents, legacy: legacy::Survey::of(segment) }
     }
 
     /// For a file without its manifest, whose records may be of any segment.
     pub(crate) fn of_unknown_segment() -> Survey {
-        Survey { knows_segment: false, ..Survey::new(SegmentSeq(0)) }
+        Survey { legacy: legacy::Survey::default(), ..Survey::new(SegmentSeq(0)) }
     }
 
     pub(crate) fn annotation(&mut self, annotation: &Annotation<'_>) -> Result<(), Damage> {
@@ -94,58 +84,28 @@ impl Survey {
         }
         self.contents.windows.note_line(annotation)?;
         self.contents.trail.note_line(annotation.line, annotation.offset, annotation.end);
-        if annotation.transaction.is_none()
-            && !self.contents.brackets.note_line(annotation.line, annotation.offset, annotation.end)
-        {
-            return Err(Damage::Form);
-        }
         if let Some(before) = annotation.line.strip_prefix(AFTER) {
             self.contents.after = Some(before_this(before).ok_or(Damage::Form)?);
         } else if annotation.line == SETTLED.trim_ascii_end() {
             self.contents.after = None;
-        } else if let Some(id) = annotation.line.strip_prefix(END_MARK) {
-            let id = OperationId(number(id).ok_or(Damage::Form)?);
-            if self.contents.records.last().is_none_or(|(_, record)| record.id != id) {
-                self.contents.removed.insert(id);
-            }
         }
-        if let Some(record) = self.decoder.line(annotation.line)? {
-            if self.knows_segment && record.own != self.contents.segment {
-                return Err(Damage::Elsewhere(record.own));
-            }
-            self.pending.push((annotation.transaction.unwrap_or(annotation.offset), record));
-        }
-        match annotation.transaction {
-            None => self.block_end(),
-            Some(_) => Ok(()),
-        }
+        self.legacy.annotation(annotation)
     }
 
     pub(crate) fn command(&mut self, command: &Command<'_>) -> Result<(), Damage> {
         if !["multi", "exec", "select"].iter().any(|name| command.args.is(0, name)) {
             self.contents.trail.note_write(command.end);
-            self.contents.brackets.note_command();
+            self.legacy.note_write();
         }
         self.contents.windows.note_command();
         let ends_block = command.transaction.is_none() || command.args.is(0, "exec");
         self.contents.trail.note_command(command.raw, ends_block);
-        if ends_block {
-            return self.block_end();
-        }
-        Ok(())
+        if ends_block { self.legacy.end_block() } else { Ok(()) }
     }
 
     /// What the segment holds up to its end, or to the place where its tail is cut.
     pub(crate) fn finish(self, bytes: u64) -> Contents {
-        Contents { bytes, ..self.contents }
-    }
-
-    fn block_end(&mut self) -> Result<(), Damage> {
-        if !self.decoder.is_idle() {
-            return Err(Damage::Sequence);
-        }
-        self.contents.records.append(&mut self.pending);
-        Ok(())
+        Contents { bytes, legacy: self.legacy.finish(), ..self.contents }
     }
 }
 
@@ -191,5 +151,5 @@ pub(crate) fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
             cuts.insert(later.segment, later.head_bytes);
         }
     }
-    operations::recover(contents, cuts, settled)
+    legacy::recover(contents, cuts, settled)
 }

@@ -20,11 +20,7 @@ use std::io::{Read, Write};
 use std::path::Path;
 
 use kvreplication::encoded::Encoded;
-use kvshard::effects::{EXEC, MULTI, Sink};
 use kvshard::rope::Rope;
-
-use super::legacy::operations::Completion;
-use super::legacy::spanning::{Operation, Redundancy, annotate};
 
 const HEAD: &[u8] = b"#KVSEGMENT:";
 /// The prefix of the line that [`Line::after`] builds.
@@ -155,29 +151,8 @@ impl SegmentEncoder {
         self.selected.unwrap_or(0)
     }
 
-    /// Makes the next command select its database. Call after the segment was truncated or written by another encoder.
-    pub(crate) fn forget_database(&mut self) {
-        self.selected = None;
-    }
-
     pub(crate) fn commands(&mut self, commands: &Encoded, out: &mut Rope) {
         commands.write_to(&mut self.selected, out);
-    }
-
-    /// Appends a part of an operation that the segment has lost in a crash.
-    pub(crate) fn completion(&mut self, now: i64, completion: &Completion, out: &mut Vec<u8>) {
-        self.block(now, out, |_, out| {
-            annotate(&Operation { id: completion.operation, parts: &[], redundancy: Redundancy::Full }, completion.segment, out);
-            out.extend_from_slice(&completion.commands);
-        });
-        self.forget_database();
-    }
-
-    fn block<S: Sink>(&mut self, now: i64, out: &mut S, content: impl FnOnce(&mut Self, &mut S)) {
-        self.timestamp(now, out.tail());
-        out.tail().extend_from_slice(MULTI);
-        content(self, out);
-        out.tail().extend_from_slice(EXEC);
     }
 
     /// Appends the time, if it is due.
@@ -192,8 +167,9 @@ impl SegmentEncoder {
 #[cfg(test)]
 pub(crate) mod testing {
     use super::*;
-    use crate::persistence::legacy::spanning::END_MARK;
+    use crate::persistence::legacy::spanning::{END_MARK, Operation, Redundancy, annotate};
     use kvshard::Effects;
+    use kvshard::effects::{EXEC, MULTI, Sink};
 
     impl SegmentEncoder {
         /// Appends effects, group by group. `now` is in seconds since 1970.
@@ -212,10 +188,11 @@ pub(crate) mod testing {
             if !operation.spans_segments() {
                 return self.effects(now, effects, out);
             }
-            self.block(now, out, |encoder, out| {
-                annotate(operation, own, out.tail());
-                effects.write_block(&mut encoder.selected, out);
-            });
+            self.timestamp(now, out.tail());
+            out.tail().extend_from_slice(MULTI);
+            annotate(operation, own, out.tail());
+            effects.write_block(&mut self.selected, out);
+            out.tail().extend_from_slice(EXEC);
             if operation.redundancy == Redundancy::None {
                 out.tail().extend_from_slice(END_MARK);
                 let _infallible = write!(out.tail(), "{}\r\n", operation.id.0);
@@ -240,7 +217,7 @@ pub(crate) mod testing {
 
 #[cfg(test)]
 mod tests {
-    use super::super::legacy::spanning::{OperationId, SegmentPart};
+    use super::super::legacy::spanning::{Operation, OperationId, Redundancy, SegmentPart};
     use super::testing::groups;
     use super::*;
     use kvshard::Effects;
@@ -283,7 +260,7 @@ mod tests {
         encoder.effects(1, &Effects::default(), &mut out);
         encoder.effects(1, &groups(&[&[(0, "DEL b"), (3, "INCR c")], &[(3, "INCR d")]]), &mut out);
         encoder.effects(1, &groups(&[&[(3, "INCR c")]]), &mut out);
-        encoder.forget_database();
+        encoder = SegmentEncoder::new(false);
         encoder.effects(1, &groups(&[&[(3, "INCR c"), (3, "INCR d")]]), &mut out);
         let before = ["SELECT 0", "SET a 1", "MULTI", "DEL b", "SELECT 3", "INCR c", "EXEC", "INCR d", "INCR c"];
         let after = ["SELECT 3", "MULTI", "INCR c", "INCR d", "EXEC"];

@@ -8,7 +8,7 @@ use super::aof::Subject;
 use super::fatal;
 use crate::core::registry::Registry;
 use crate::persistence::aof_reader::{AofItem, AofReader, Command};
-use crate::persistence::legacy::operations::Completion;
+use crate::persistence::legacy::Completion;
 use hashbrown::HashMap;
 use kvshard::command::key_uses;
 

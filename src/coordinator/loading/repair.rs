@@ -21,8 +21,8 @@ use super::fatal;
 use super::{rdb, resumption};
 use crate::core::shared::Node;
 use crate::exchange::peers::Resumption;
+use crate::observe::log;
 use crate::observe::watchdog::{self, Importance};
-use crate::observe::{clock, log};
 use crate::persistence::aof_reader::{AofItem, AofReader, Corrupt, End};
 use crate::persistence::checkpoint::{self, Latest, PROMOTED};
 use crate::persistence::cut::{cut_off, cut_off_in_place, without_zeros};
@@ -30,8 +30,7 @@ use crate::persistence::digests::BaseDigest;
 use crate::persistence::disk::{FileLayer, is_full};
 use crate::persistence::manifest::{Entry, Manifest};
 use crate::persistence::recovery::{Contents, Recovery, Survey, recover};
-use crate::persistence::segment::SegmentSeq;
-use crate::persistence::segment::{SETTLED, SegmentEncoder};
+use crate::persistence::segment::{SETTLED, SegmentSeq};
 use crate::persistence::windows;
 use crossbeam_channel::RecvTimeoutError;
 use kvconfig::Config;
@@ -221,9 +220,10 @@ fn apply(
     for (contents, subject) in contents.iter().zip(subjects) {
         let completions = recovery.completions_of(contents.segment);
         if !completions.is_empty() {
-            let mut encoder = SegmentEncoder::new(false);
             let mut bytes = Vec::new();
-            completions.iter().for_each(|completion| encoder.completion(clock::wall_ms() / 1000, completion, &mut bytes));
+            for completion in &completions {
+                completion.write(&mut bytes);
+            }
             append(disk, subject, bytes)?;
             let (name, count) = (&subject.name, completions.len());
             log::warning(&format!("AOF {name}: completed {count} operations from the files of other cores"));
@@ -436,7 +436,7 @@ fn truncate(disk: &mut impl FileLayer, subject: &Subject<'_>, offset: u64) -> Re
 mod tests {
     use super::super::tests::Noting;
     use super::*;
-    use crate::persistence::segment::Line;
+    use crate::persistence::segment::{Line, SegmentEncoder};
     use crate::persistence::testing::Owned;
     use crate::simulation::node::bare_node;
     use crate::simulation::random::Random;

@@ -27,8 +27,6 @@ pub(crate) struct Feed {
     marks_taken: u64,
     /// A write was overtaken at a marker, and has had no place since.
     was_overtaken: bool,
-    /// The parts that the order has yet to get, with their places.
-    pub(super) ended: Vec<(u64, PlacePart)>,
 }
 
 impl Journal {
@@ -178,7 +176,7 @@ impl Journal {
         if *has_writes || is_unsealed || (*was_overtaken && !is_overtaken) {
             PlaceNeed::Writes
         } else if !part.effects.is_empty() || !part.notices.is_empty() {
-            PlaceNeed::Reads
+            PlaceNeed::Messages
         } else {
             PlaceNeed::None
         }
@@ -195,6 +193,6 @@ impl Journal {
         feed.was_overtaken |= is_overtaken;
         let is_open = feed.was_overtaken || feed.has_writes;
         feed.marks_taken += feed.part.notices.iter().filter(|notice| matches!(notice, Notice::Mark(..))).count() as u64;
-        feed.ended.push((marker.place, PlacePart { is_open, ..std::mem::take(&mut feed.part) }));
+        self.parts.push((marker.place, PlacePart { is_open, ..std::mem::take(&mut feed.part) }));
     }
 }

@@ -8,7 +8,7 @@ mod windows;
 use super::log::Log;
 use super::store::Store;
 use super::view::CoreView;
-use crate::exchange::commit::Appended;
+use crate::exchange::commit::{Appended, LogTask, PlacePart};
 use crate::exchange::durability::Mark;
 use crate::exchange::peers::ToPeers;
 use crate::persistence::checkpoint::Checkpoint;
@@ -25,10 +25,13 @@ pub(crate) struct Journal {
     pub log: Log,
     /// So much of the log is unwritten, or for so long, that writes must wait; counted in `full_logs`.
     is_log_full: bool,
-    /// Changes that the order has yet to get.
+    /// The changes of the core's next part.
     feed: feed::Feed,
-    /// Windows that it has yet to get back.
+    /// What the order has yet to get: parts with their places, and windows.
+    parts: Vec<(u64, PlacePart)>,
     appended: Vec<Appended>,
+    /// Empty, and kept for its memory.
+    tasks: Vec<LogTask>,
     pub tickets: commit::Tickets,
 }
 

@@ -14,7 +14,7 @@ impl Journal {
     /// Whether the order has yet to hear of something, or has a task for this core.
     #[inline]
     pub(crate) fn has_news(&self, view: &CoreView) -> bool {
-        !self.feed.ended.is_empty()
+        !self.parts.is_empty()
             || !self.appended.is_empty()
             || self.log.has_written_windows()
             || view.node().order.has_tasks(view.id())
@@ -24,22 +24,18 @@ impl Journal {
     /// be written in between. Returns the cores to wake.
     #[inline]
     pub(crate) fn deliver(&mut self, view: &CoreView) -> Vec<ShardId> {
-        let mut woken = Vec::new();
-        if self.has_news(view) {
-            let node = view.node();
-            let outlets = Outlets { replication: &node.replication, coordinator: &node.to_coordinator };
-            let parts = self.feed.ended.drain(..);
-            for task in node.order.deliver(
-                view.id(),
-                parts,
-                self.appended.drain(..),
-                self.log.take_written_windows(),
-                outlets,
-                &mut woken,
-            ) {
-                self.perform(view, task);
-            }
+        if !self.has_news(view) {
+            return Vec::new();
         }
+        let node = view.node();
+        let outlets = Outlets { replication: &node.replication, coordinator: &node.to_coordinator };
+        let mut tasks = std::mem::take(&mut self.tasks);
+        let written = self.log.take_written_windows();
+        let woken = node.order.deliver(view.id(), self.parts.drain(..), self.appended.drain(..), written, outlets, &mut tasks);
+        for task in tasks.drain(..) {
+            self.perform(view, task);
+        }
+        self.tasks = tasks;
         woken
     }
 

@@ -43,8 +43,10 @@ impl Scene {
             let for_replicas = vec![Encoded::groups(&groups(&[&[(0, "SET a 1")]])).expect("an effect"); id as usize + 1];
             Appended { id, for_replicas, log_end: Some(END) }
         });
-        let mut woken = Vec::new();
-        (self.node.order.deliver(core, part.into_iter(), appended.into_iter(), written.into_iter(), outlets, &mut woken), woken)
+        let mut tasks = Vec::new();
+        let woken =
+            self.node.order.deliver(core, part.into_iter(), appended.into_iter(), written.into_iter(), outlets, &mut tasks);
+        (tasks, woken)
     }
 
     /// For each window that the core gets, its number of parts with effects and its opening.

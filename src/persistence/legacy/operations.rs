@@ -29,9 +29,10 @@
 //! Knows nothing of files and shards. Damaged annotations are refused, never guessed at.
 
 use super::places;
-use super::spanning::{OperationId, OtherPart};
+use super::spanning::{Operation, OperationId, OtherPart, Redundancy, annotate};
 use crate::persistence::recovery::{Contents, Recovery};
 use crate::persistence::segment::SegmentSeq;
+use kvshard::effects::{EXEC, MULTI};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -42,8 +43,18 @@ pub(crate) struct Completion {
     pub operation: OperationId,
     /// The segment's length when the operation had locked its keys there; 0: unknown.
     pub seen_bytes: u64,
-    /// To be appended to the segment by [`SegmentEncoder::completion`](crate::persistence::segment::SegmentEncoder::completion). Begins with SELECT.
+    /// They begin with SELECT.
     pub commands: Vec<u8>,
+}
+
+impl Completion {
+    /// Appends the part as a block, behind which the segment's database is unknown.
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(MULTI);
+        annotate(&Operation { id: self.operation, parts: &[], redundancy: Redundancy::Full }, self.segment, out);
+        out.extend_from_slice(&self.commands);
+        out.extend_from_slice(EXEC);
+    }
 }
 
 /// One of the files is not what was written.
@@ -125,12 +136,12 @@ fn look<'c>(
 ) -> Result<Gaps<'c>, Disagreement> {
     let records = || {
         contents.iter().flat_map(|contents| {
-            let left = contents.records.iter().take_while(|(offset, _)| *offset < bytes[&contents.segment]);
+            let left = contents.legacy.records.iter().take_while(|(offset, _)| *offset < bytes[&contents.segment]);
             left.map(move |(offset, record)| (contents.segment, *offset, record))
         })
     };
     let held: BTreeSet<(SegmentSeq, OperationId)> = records().map(|(segment, _, record)| (segment, record.id)).collect();
-    let removed: BTreeSet<_> = contents.iter().flat_map(|own| own.removed.iter().map(|id| (own.segment, *id))).collect();
+    let removed: BTreeSet<_> = contents.iter().flat_map(|own| own.legacy.removed.iter().map(|id| (own.segment, *id))).collect();
     let to_be_cut: BTreeSet<_> = contents.iter().filter(|own| own.is_to_be_cut).map(|own| own.segment).collect();
     let mut gaps = Gaps::default();
     for (own, offset, record) in records() {
@@ -158,7 +169,8 @@ fn look<'c>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::spanning::{Operation, Record, Redundancy, SegmentPart};
+    use super::super::Notes;
+    use super::super::spanning::{Record, SegmentPart};
     use super::*;
     use crate::persistence::aof_reader::{AofItem, AofReader, End};
     use crate::persistence::recovery::{Survey, recover};
@@ -210,7 +222,7 @@ mod tests {
     #[test]
     fn whole_segments_need_nothing() {
         let contents: Vec<Contents> = segments(&sample()).iter().map(|(seq, bytes)| survey(*seq, bytes).expect("good")).collect();
-        let ids = |index: usize| contents[index].records.iter().map(|(_, record)| record.id.0).collect::<Vec<_>>();
+        let ids = |index: usize| contents[index].legacy.records.iter().map(|(_, record)| record.id.0).collect::<Vec<_>>();
         assert_eq!([ids(0), ids(1), ids(2)], [vec![10, 12], vec![10, 11], vec![10, 12, 11]]);
         let expected = Recovery::default();
         assert_eq!(recover(&contents), Ok(expected));
@@ -226,7 +238,7 @@ mod tests {
             for cut in 0..=bytes.len() {
                 let mut contents = whole.clone();
                 contents[index] = survey(*seq, &bytes[..cut]).expect("good");
-                let held: Vec<u64> = contents[index].records.iter().map(|(_, record)| record.id.0).collect();
+                let held: Vec<u64> = contents[index].legacy.records.iter().map(|(_, record)| record.id.0).collect();
                 let mut lost: Vec<&Owned> = operations
                     .iter()
                     .filter(|operation| operation.parts.len() > 1 && !held.contains(&operation.id))
@@ -254,12 +266,13 @@ mod tests {
     fn a_completed_segment_needs_nothing_at_the_next_start() {
         let segments = segments(&sample());
         let mut contents: Vec<Contents> = segments.iter().map(|(seq, bytes)| survey(*seq, bytes).expect("good")).collect();
-        contents[2].records.clear();
+        contents[2].legacy.records.clear();
         let recovery = recover(&contents).expect("agreement");
         assert_eq!(recovery.completions.iter().map(|completion| completion.operation.0).collect::<Vec<_>>(), [10, 11, 12]);
-        let mut encoder = SegmentEncoder::new(false);
         let mut out = Vec::new();
-        recovery.completions.iter().for_each(|completion| encoder.completion(0, completion, &mut out));
+        for completion in &recovery.completions {
+            completion.write(&mut out);
+        }
         contents[2] = survey(3, &out).expect("good");
         assert_eq!(recover(&contents).expect("agreement").completions, []);
         let mut commands = Vec::new();
@@ -342,12 +355,10 @@ mod tests {
             head_bytes: 0,
             after: None,
             bytes: 9,
-            removed: BTreeSet::new(),
             is_to_be_cut: false,
             trail: Default::default(),
-            brackets: Default::default(),
             windows: Default::default(),
-            records: records.into_iter().map(|record| (0, record)).collect(),
+            legacy: Notes { records: records.into_iter().map(|record| (0, record)).collect(), ..Notes::default() },
         };
         let gone = [contents(1, vec![record(1, &[(2, "x")])])];
         assert_eq!(recover(&gone).expect("agreement").incomplete, [(OperationId(4), SegmentSeq(2))]);
@@ -418,8 +429,9 @@ mod tests {
         let repair = |contents: &Contents| {
             let end = recovery.cuts.get(&contents.segment).unwrap_or(&contents.bytes);
             let mut bytes = left[contents.segment.0 as usize][..*end as usize].to_vec();
-            let completions = recovery.completions.iter().filter(|completion| completion.segment == contents.segment);
-            completions.for_each(|completion| SegmentEncoder::new(false).completion(0, completion, &mut bytes));
+            for completion in recovery.completions.iter().filter(|completion| completion.segment == contents.segment) {
+                completion.write(&mut bytes);
+            }
             bytes
         };
         contents.iter().map(repair).collect()

@@ -99,14 +99,16 @@ impl Brackets {
 
 /// The number of the last trailer that is left after `cuts`; 0: none is.
 fn last_trailer(contents: &[Contents], cuts: &BTreeMap<SegmentSeq, u64>) -> u64 {
-    let last =
-        |own: &Contents| own.brackets.up_to(*cuts.get(&own.segment).unwrap_or(&own.bytes)).last().map(|last| last.last.number);
+    let last = |own: &Contents| {
+        own.legacy.brackets.up_to(*cuts.get(&own.segment).unwrap_or(&own.bytes)).last().map(|last| last.last.number)
+    };
     contents.iter().filter_map(last).max().unwrap_or(0)
 }
 
 /// Adds the cuts that leave a prefix of the order. `cuts` has those that are due for other reasons.
 pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSeq, u64>) {
-    let foreign = contents.iter().rposition(|own| own.brackets.has_foreign_commands || (own.line.is_none() && !own.is_empty()));
+    let foreign =
+        contents.iter().rposition(|own| own.legacy.brackets.has_foreign_commands || (own.line.is_none() && !own.is_empty()));
     // Such commands are appended to the last segment of a set.
     let (accepted, own) = contents.split_at(foreign.map_or(0, |at| at + 1));
     let Some(Line { cores, .. }) = own.iter().rfind(|own| !own.is_empty()).and_then(|own| own.line) else { return };
@@ -127,7 +129,7 @@ pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSe
     // A repair takes the end of a segment like a crash, also if that segment has successors.
     let mut intact = if contents.iter().any(|own| own.is_to_be_cut && own.line.is_none()) { 0 } else { u64::MAX };
     for (core, own) in &own {
-        for bracket in own.brackets.up_to(length(own, cuts)) {
+        for bracket in own.legacy.brackets.up_to(length(own, cuts)) {
             all.push((*core, *bracket));
             last_of_core[*core] = bracket.last.number;
         }
@@ -138,7 +140,7 @@ pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSe
     let intact = last_of_core.into_iter().fold(intact, u64::min);
     all.sort_by_key(|(_, bracket)| bracket.first);
     let first = all.first().map_or(u64::MAX, |(_, bracket)| bracket.first);
-    let earlier = contents.iter().flat_map(|own| own.brackets.up_to(length(own, cuts))).map(|bracket| bracket.last.number);
+    let earlier = contents.iter().flat_map(|own| own.legacy.brackets.up_to(length(own, cuts))).map(|bracket| bracket.last.number);
     let before = earlier.filter(|number| *number < first).max().unwrap_or(0).max(last_trailer(accepted, cuts));
     let kept = last_of_prefix(&all, intact, before);
     for core in 0..cores {
@@ -146,9 +148,9 @@ pub(crate) fn cut_to_prefix(contents: &[Contents], cuts: &mut BTreeMap<SegmentSe
         // A core's commands at the end of one segment may have their trailer in the next.
         let mut cut = None;
         for own in segments.clone() {
-            let brackets = own.brackets.up_to(length(own, cuts));
+            let brackets = own.legacy.brackets.up_to(length(own, cuts));
             let (staying, going) = brackets.split_at(brackets.partition_point(|bracket| bracket.last.number <= kept));
-            let next = own.brackets.closed.get(brackets.len()).map(|torn| torn.start).or(own.brackets.unclosed);
+            let next = own.legacy.brackets.closed.get(brackets.len()).map(|torn| torn.start).or(own.legacy.brackets.unclosed);
             let start = going.first().map(|bracket| bracket.start).or(next).filter(|start| *start < length(own, cuts));
             cut = cut.filter(|_| staying.is_empty()).or(start.map(|start| (own.segment, start)));
         }
