@@ -161,11 +161,12 @@ fn each_core_shows_its_own_work() {
     assert_eq!(scrape.all("kvcore_core_keys", &[]), [1.0, 2.0]);
     assert_eq!(sum("kvcore_transactions_total"), 1.0);
     assert!(sum("kvcore_core_hops_total") >= 1.0 && sum("kvcore_core_cpu_seconds_total") > 0.0);
-    assert!(scrape.one("kvcore_core_fsyncs_total", &[("core", "1")]) >= 3.0);
+    // Each write is synced by the core that has completed its window, which need not be that of its key.
+    assert!(sum("kvcore_core_fsyncs_total") >= 4.0);
     wait_until("cores are woken", || node.scrape().all("kvcore_core_wakes_total", &[]).iter().sum::<f64>() > 0.0);
     wait_until("syncs take time", || {
         ok(&mut client, &format!("SET {} 3", keys[1]));
-        node.scrape().one("kvcore_core_fsync_seconds_total", &[("core", "1")]) > 0.0
+        node.scrape().all("kvcore_core_fsync_seconds_total", &[]).iter().sum::<f64>() > 0.0
     });
 }
 
