@@ -416,9 +416,13 @@ impl Group {
 
     /// Raft's pre-vote: a campaign that cannot succeed would only depose the leader.
     fn may_campaign(&self, challenges: bool) -> bool {
+        let awaits_election = !challenges && self.now - self.term_began < ELECTION_MS;
+        // A voter's message can arrive before its candidate's.
+        let has_candidate = |voter: &Status| voter.vote.is_some_and(|vote| vote != voter.id && vote != self.status().id);
         let is_busy = |peer: &Message| match peer.status.phase {
             Phase::Fetching => peer.has_leader,
-            Phase::Candidate | Phase::Elected => !challenges && self.now - self.term_began < ELECTION_MS,
+            Phase::Candidate | Phase::Elected => awaits_election,
+            Phase::Follower if awaits_election && has_candidate(&peer.status) => true,
             Phase::Follower | Phase::Leader { .. } => peer.has_leader && !challenges,
         };
         let mut current = self.peers_online().filter(|peer| peer.status.term == self.status().term);
@@ -486,3 +490,70 @@ impl Group {
 /// See [`Group::news`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct News(MemberId, u64, Option<MemberId>, Phase, (u64, Option<ReplId>), (u64, u64), Option<MemberId>, [bool; 3]);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER: usize = 0;
+    const VOTER: usize = 1;
+    const NOMINEE: usize = 2;
+
+    fn address(at: usize) -> Address {
+        Address { host: "127.0.0.1".to_owned(), port: 7000 + at as u16 }
+    }
+
+    fn step(node: &mut Group, now: i64) {
+        let local = Local {
+            size: Some(3),
+            end: Some((ReplId::from_random([1; 20]), Offset(0))),
+            kept: Some(Offset(0)),
+            has_disk_error: false,
+            is_linked: true,
+            may_stand: true,
+            is_primary: node.primary().is_none(),
+            challenges: false,
+            successor: None,
+        };
+        node.step(now, local);
+    }
+
+    fn tell(nodes: &mut [Group], from: usize, to: usize, now: i64) {
+        let message = nodes[from].message().expect("it has an address");
+        nodes[to].hear(now, message, None).expect("it is of the group");
+        step(&mut nodes[to], now);
+    }
+
+    fn founded() -> [Group; 3] {
+        let mut nodes = [LEADER, VOTER, NOMINEE].map(|at| {
+            let status = Status::new(MemberId(1 + at as u64));
+            let mut node = Group::new(0, status, NO_SHARD.to_owned(), (at != LEADER).then(|| address(LEADER)));
+            node.set_address(address(at));
+            node
+        });
+        for now in [0, 1, 2 * ELECTION_MS, 2 * ELECTION_MS + 1] {
+            for follower in [VOTER, NOMINEE] {
+                tell(&mut nodes, follower, LEADER, now);
+                tell(&mut nodes, LEADER, follower, now);
+            }
+        }
+        assert!(nodes[LEADER].status().leads());
+        nodes
+    }
+
+    #[test]
+    fn a_leader_that_hears_of_a_nominee_from_its_voter_waits_for_the_election() {
+        let mut nodes = founded();
+        let now = 2 * ELECTION_MS + 2;
+        nodes[NOMINEE].designate(now, None);
+        step(&mut nodes[NOMINEE], now);
+        let term = nodes[NOMINEE].status().term;
+        tell(&mut nodes, NOMINEE, VOTER, now);
+        tell(&mut nodes, VOTER, LEADER, now);
+        assert_eq!((nodes[LEADER].status().term, nodes[LEADER].status().phase), (term, Phase::Follower));
+
+        // The nominee is never heard.
+        step(&mut nodes[LEADER], now + ELECTION_MS);
+        assert_eq!((nodes[LEADER].status().term, nodes[LEADER].status().phase), (term + 1, Phase::Candidate));
+    }
+}
