@@ -224,7 +224,7 @@ impl ToPeers {
 
     /// Whether a core may handle the message in the thread's place.
     pub(crate) fn may_be_relayed(&self) -> bool {
-        self.is_for_stream() || matches!(self, ToPeers::Durable | ToPeers::Wait(_) | ToPeers::Applied { .. })
+        self.is_for_stream() || matches!(self, ToPeers::Durable | ToPeers::Marked | ToPeers::Wait(_) | ToPeers::Applied { .. })
     }
 
     /// Whether the message only adds commands or a barrier to the stream.

@@ -1,5 +1,5 @@
 //! Surveys the segments before anything is loaded, and decides what a crash has made invalid. [`windows`](super::windows) has the rule
-//! between cores, and [`legacy`](super::legacy) those of earlier formats.
+//! between cores, and [`legacy`] those of earlier formats.
 
 use super::aof_reader::{Annotation, Command};
 use super::checkpoint::Trail;

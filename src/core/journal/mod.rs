@@ -77,7 +77,7 @@ impl Journal {
         // Count synced marks first: a thread that sees the mark placed on all cores must also see where it is already on disk.
         self.count_synced_marks(view);
         if mark.place() {
-            view.node().replication.tell(ToPeers::Marked);
+            view.node().replication.mailbox().tell_on(view.id(), ToPeers::Marked);
         }
     }
 
@@ -85,7 +85,7 @@ impl Journal {
     pub(crate) fn count_synced_marks(&mut self, view: &CoreView) {
         while let Some(mark) = self.log.next_synced_mark() {
             if mark.sync() {
-                view.node().replication.tell(ToPeers::Marked);
+                view.node().replication.mailbox().tell_on(view.id(), ToPeers::Marked);
             }
         }
     }
