@@ -47,9 +47,10 @@ fn a_kill_and_a_power_loss_leave_a_prefix() {
         }
         server.kill();
         for path in segments(server.dir.path()).iter().filter(|_| round % 3 > 0) {
-            let file = fs::File::options().write(true).open(path).unwrap();
-            let bytes = file.metadata().unwrap().len();
-            file.set_len(bytes - random.below(bytes as usize / 2) as u64).unwrap();
+            let bytes = fs::read(path).unwrap();
+            // The first line is on disk before the manifest names the segment.
+            let unsynced = bytes.splitn(2, |byte| *byte == b'\n').nth(1).unwrap().len();
+            fs::write(path, &bytes[..bytes.len() - random.below(unsynced / 2 + 1)]).unwrap();
         }
         let copy = copied(server.dir.path());
         server.start_again();
