@@ -156,7 +156,7 @@ pub(crate) enum ToCore {
     MarkEnd(Arc<Mark>),
     /// For the first core: read the [lent](crate::peers::lending) links now, and whenever this descriptor becomes readable.
     ReadLinks(Option<Arc<std::os::fd::OwnedFd>>),
-    /// The same with a checkpoint, if the cores have fed the stream exactly `feeds` times.
+    /// Like [`ToCore::MarkEnd`] with a checkpoint, if the cores have fed the stream exactly `feeds` times.
     MarkIfQuiet { mark: Arc<Mark>, checkpoint: Checkpoint, feeds: u64 },
     /// The replies up to this ticket may leave if they are of this tenure, and never otherwise.
     Committed { ticket: u64, tenure: Tenure },
