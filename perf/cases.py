@@ -1,4 +1,4 @@
-"""The traffic of applications, with its data, for perf/deployed and perf/bound."""
+"""The traffic of applications, with its data, for perf/deployed, perf/everyday and perf/bound."""
 
 import dataclasses
 import json
@@ -11,6 +11,7 @@ from loads import DRAW, VALUE, Row, key, limit, put
 # Like a job queue's script, it makes the name of the job's key itself.
 ENQUEUE = """local id = redis.call('incr', KEYS[1]) % 1000 redis.call('hset', ARGV[1] .. id, 'data', ARGV[2])
 redis.call('lpush', KEYS[2], id) redis.call('ltrim', KEYS[2], 0, 99) return id"""
+TRANSFER = "redis.call('decrby', KEYS[1], ARGV[1]) return redis.call('incrby', KEYS[2], ARGV[1])"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -43,9 +44,9 @@ def documents() -> Iterator[Command]:
         yield "JSON.SET", f"doc:{number:06}", "$", json.dumps({"owner": f"o{number % 5000}", "price": number, "text": VALUE})
 
 
-def use_popular() -> list[Command]:
+def use_popular(value: str = VALUE) -> list[Command]:
     name = f"key:{int(200_000 ** DRAW.random()) - 1:06}"
-    return [("SET", name, VALUE, "EX", 900) if DRAW.random() < 0.1 else ("GET", name)]
+    return [("SET", name, value, "EX", 900) if DRAW.random() < 0.1 else ("GET", name)]
 
 
 def move_and_back() -> list[Command]:
@@ -55,6 +56,13 @@ def move_and_back() -> list[Command]:
 
 def enqueue(queue: str) -> list[Command]:
     return [("EVAL", ENQUEUE, 2, f"{queue}:id", f"{queue}:wait", f"{queue}:job:", VALUE)]
+
+
+def push_and_pop() -> list[Command]:
+    job = key("job", 20_000)
+    queue = key("queue", 4)
+    push: list[Command] = [("SADD", "queues", queue), ("HSET", job, "status", "queued", "data", VALUE), ("RPUSH", queue, job)]
+    return [("MULTI",), *push, ("EXEC",), ("LPOP", queue)]
 
 
 CASES = [
@@ -68,5 +76,7 @@ CASES = [
     Case(Row("limiter", 32, 16, limit)),
     Case(Row("jobs", 32, 8, lambda: enqueue(key("jobs", 16))), spans_slots=True),
     Case(Row("jobs-tagged", 32, 8, lambda: enqueue("{" + key("jobs", 16) + "}"))),
+    Case(Row("transfer", 32, 8, lambda: [("EVAL", TRANSFER, 2, key("account", 10_000), key("account", 10_000), 1)]), spans_slots=True),
+    Case(Row("push-pop", 32, 8, push_and_pop), spans_slots=True),
     Case(Row("search", 32, 4, lambda: [("FT.SEARCH", "shop", f"@owner:{{o{DRAW.randrange(5000)}}}")]), documents, has_search=True),
 ]

@@ -144,15 +144,36 @@ def in_turns(servers: Sequence[measure.Server], take: Callable[[measure.Server],
 
 
 @contextlib.contextmanager
-def cgroup(name: str, limit: int) -> Iterator[pathlib.Path]:
-    own = dict(line.split(":", 2)[1:] for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines())
-    group = pathlib.Path("/sys/fs/cgroup", "memory" + own["memory"] if "memory" in own else "", f"kvcore-{name}-{os.getpid()}")
+def new_cgroup(controller: str, name: str, limits: tuple[tuple[str, object], tuple[str, object]]) -> Iterator[pathlib.Path]:
+    """`limits`: a file and its content, for version 1 of cgroups and for version 2."""
+    lines = (line.split(":", 2) for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines())
+    own = {one: path for _, controllers, path in lines for one in controllers.split(",")}
+    group = pathlib.Path("/sys/fs/cgroup", controller + own[controller] if controller in own else "", f"kvcore-{name}-{os.getpid()}")
+    file, limit = limits[controller not in own]
     group.mkdir()
     try:
-        (group / ("memory.limit_in_bytes" if "memory" in own else "memory.max")).write_text(str(limit))
+        (group / file).write_text(str(limit))
         yield group
     finally:
         group.rmdir()
+
+
+def cgroup(name: str, limit: int) -> contextlib.AbstractContextManager[pathlib.Path]:
+    return new_cgroup("memory", name, (("memory.limit_in_bytes", limit), ("memory.max", limit)))
+
+
+@contextlib.contextmanager
+def cpu_quota(pids: Sequence[int], cpus: float) -> Iterator[None]:
+    """Limits these processes together, in periods of 100 ms, as Kubernetes does."""
+    micros = round(cpus * 100_000)
+    with new_cgroup("cpu", "quota", (("cpu.cfs_quota_us", micros), ("cpu.max", micros))) as group:
+        try:
+            for pid in pids:
+                (group / "cgroup.procs").write_text(str(pid))
+            yield
+        finally:
+            for pid in pids:
+                (group.parent / "cgroup.procs").write_text(str(pid))
 
 
 def entering(group: pathlib.Path) -> list[str]:

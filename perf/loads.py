@@ -1,4 +1,4 @@
-"""The loads with which perf/scaling, perf/deployed and perf/bound saturate a server."""
+"""The loads with which the programs in perf/ saturate a server."""
 
 import dataclasses
 import pathlib
@@ -85,6 +85,12 @@ def build_client(folder: pathlib.Path) -> pathlib.Path:
     client = folder / "client"
     subprocess.run([shutil.which("cc") or sys.exit("no C compiler"), "-O2", "-o", client, measure.ROOT / "perf/load.c"], check=True)
     return client
+
+
+def build_open_loop(folder: pathlib.Path) -> pathlib.Path:
+    program = folder / "open_loop"
+    subprocess.run(["rustc", "--edition", "2024", "-O", "-o", program, measure.ROOT / "perf/open_loop.rs"], check=True)
+    return program
 
 
 class Load:

@@ -18,6 +18,8 @@ DEPLOYED = {
     "limiter": "a rate limiter's script, 16",
     "jobs": "a job queue's script with an undeclared key, 8",
     "jobs-tagged": "the same with a hash tag, 8",
+    "transfer": "a script on two declared keys, 8",
+    "push-pop": "a `MULTI` that pushes a job, and a pop, 8",
     "search": "a short `FT.SEARCH`, 4",
     "": "workload, length of pipelines",
 }
