@@ -2,7 +2,9 @@
 //!
 //! One core serves a few connections best: the next request is ready when it has answered the last, whereas two cores would each
 //! sleep and be woken for every request. So cores are filled one after the other, and a full core hands busy connections to the
-//! one with the least load, as many as should make their loads equal.
+//! one with the least load, as many as should make their loads equal. They return when the first core has time again.
+//!
+//! A few clients that each wait for a short reply can keep a core busy too. It does not count as full then: see [`Demand`].
 //!
 //! A connection moves only while it has nothing in flight and no gathering (a query to several cores) is running: each core
 //! reports its own connections, so one that moved meanwhile would be missed or counted twice.
@@ -10,7 +12,6 @@
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
 use crate::core::io_queue::Io;
-use crate::core::shared::Node;
 use crate::core::time::CoreTime;
 use crate::core::view::CoreView;
 use crate::dispatch::mesh::message::MeshRequest;
@@ -32,6 +33,10 @@ const MEASURED_NANOS: u64 = 50_000_000;
 const SHIFTING_NANOS: u64 = 10_000_000;
 /// About what a wake costs the core that sends it.
 const WAKE_NANOS: u64 = SLICE_NANOS_MIN / 8;
+/// What a core's clients must have under way together, in any one of these measures, so that two cores would each get a batch.
+const CROWD_CONNECTIONS_MIN: u64 = 16;
+const CROWD_COMMANDS_MIN: u64 = 128;
+const CROWD_NANOS_MIN: u64 = TURN_NANOS_MAX / 2;
 /// Maximum number of connections given away at once.
 const GIVEN_MAX: usize = 1024;
 
@@ -42,13 +47,32 @@ pub(crate) struct Balancer {
     cpu_at_begin: u64,
     /// Time that the core has slept.
     pub slept: u64,
+    demand: Demand,
     /// The result of the last measurement.
-    percent: u64,
+    is_full: bool,
     /// Connections have come from another core, or gone to one, since the last measurement.
     is_shifting: bool,
     /// The connection of the latest input, and until when the core counts as having several clients.
     last_input: Option<ConnectionId>,
     several_until: u64,
+}
+
+/// What a core's connections have sent during a measurement.
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    reads: u64,
+    commands: u64,
+}
+
+impl Demand {
+    /// Whether one read of each of the `busy` connections is enough work for two cores, if all reads have taken `worked_nanos`.
+    /// With less, both cores would sleep between requests, and their wakes would cost more than the second core gains.
+    fn is_crowd(self, busy: u64, worked_nanos: u64) -> bool {
+        let under_way = |total: u64| total * busy.max(1) / self.reads.max(1);
+        busy >= CROWD_CONNECTIONS_MIN
+            || under_way(self.commands) >= CROWD_COMMANDS_MIN
+            || under_way(worked_nanos) >= CROWD_NANOS_MIN
+    }
 }
 
 /// How many of its `busy` connections a core with the load `own` gives to one with `other`, so that both have the same.
@@ -60,9 +84,15 @@ fn share_to_give(busy: usize, own: u64, other: u64) -> usize {
 impl Balancer {
     #[inline]
     pub(crate) fn note_input(&mut self, index: ConnectionId, now: u64) {
+        self.demand.reads += 1;
         if self.last_input.replace(index) != Some(index) {
             self.several_until = now + TURN_NANOS_MAX;
         }
+    }
+
+    #[inline]
+    pub(crate) fn note_commands(&mut self, count: usize) {
+        self.demand.commands += count as u64;
     }
 
     /// Whether input has come from more than one connection within the length of a turn.
@@ -70,8 +100,9 @@ impl Balancer {
         now < self.several_until
     }
 
+    /// Whether the core has no time to spare, and enough work to share with another.
     pub(crate) fn is_full(&self) -> bool {
-        self.percent >= FULL_PERCENT
+        self.is_full
     }
 
     #[inline]
@@ -90,20 +121,20 @@ impl Balancer {
         // Load is CPU time over CPU time plus sleep: time during which other threads had the CPU does not count.
         let worked = cpu - self.cpu_at_begin;
         let percent = worked * 100 / (worked + self.slept).max(1);
-        *self = Balancer { began: now, cpu_at_begin: cpu, slept: 0, percent, is_shifting: false, ..*self };
+        let is_full =
+            percent >= FULL_PERCENT && self.demand.is_crowd(busy_connections(view, connections, passed).count() as u64, worked);
+        *self = Balancer { is_full, is_shifting: false, ..self.anew(now, cpu) };
         view.own_state().load_percent.store(percent, Ordering::Relaxed);
-        if percent >= FULL_PERCENT {
+        if is_full {
             self.give_connections_away(view, connections, percent, passed);
-        } else if view.hasher().is_merged()
-            && view.id() != ShardId::FIRST
-            && !view.config().spread_connections
-            && percent + load_of(view.node(), ShardId::FIRST) < TAKES_PERCENT
-        {
-            // The first core has all keys, and time for these connections too.
-            movable_connections(view, connections, passed)
-                .into_iter()
-                .for_each(|index| connections.begin_move(index, ShardId::FIRST));
+        } else if view.id() != ShardId::FIRST && !view.config().spread_connections {
+            return_connections(view, connections, percent, passed);
         }
+    }
+
+    /// The state at the beginning of a measurement.
+    fn anew(&self, now: u64, cpu_nanos: u64) -> Balancer {
+        Balancer { began: now, cpu_at_begin: cpu_nanos, slept: 0, demand: Demand::default(), ..*self }
     }
 
     /// Gives busy connections to the core with the least to do.
@@ -128,7 +159,7 @@ impl Balancer {
     /// Begins a short measurement of the load, unless one is under way: the time before new connections came says nothing.
     fn restart_measurement(&mut self, time: &CoreTime) {
         if !self.is_shifting {
-            *self = Balancer { began: time.nanos(), cpu_at_begin: thread_cpu_nanos(), slept: 0, is_shifting: true, ..*self };
+            *self = Balancer { is_shifting: true, ..self.anew(time.nanos(), thread_cpu_nanos()) };
         }
     }
 
@@ -163,6 +194,22 @@ impl Balancer {
     }
 }
 
+/// Gives a core's busy connections to the first core, if that has time for its load of `percent` too.
+fn return_connections(view: &CoreView, connections: &mut Connections, percent: u64, passed_nanos: u64) {
+    let first = &view.node().per_core[ShardId::FIRST];
+    if percent + first.load_percent.load(Ordering::Relaxed) >= TAKES_PERCENT || first.heartbeat.is_stuck() {
+        return;
+    }
+    let movable = movable_connections(view, connections, passed_nanos);
+    if !movable.is_empty() {
+        // Until the first core has measured again, further cores must reckon with these.
+        first.load_percent.fetch_add(percent, Ordering::Relaxed);
+    }
+    for index in movable {
+        connections.begin_move(index, ShardId::FIRST);
+    }
+}
+
 /// The connections that were used within the last `nanos`.
 fn busy_connections<'a>(
     view: &CoreView,
@@ -179,11 +226,6 @@ fn movable_connections(view: &CoreView, connections: &Connections, nanos: u64) -
     let movable = busy_connections(view, connections, nanos)
         .filter(|&(index, connection)| connection.may_move() && may_stall(index, connection.stall));
     movable.map(|(index, _)| index).collect()
-}
-
-/// A core's last measured load, percent.
-pub(crate) fn load_of(node: &Node, other: ShardId) -> u64 {
-    node.per_core[other].load_percent.load(Ordering::Relaxed)
 }
 
 /// The core for a new connection.
@@ -267,6 +309,18 @@ mod tests {
         assert_eq!(share_to_give(1, 100, 0), 0);
         assert_eq!(share_to_give(4, 100, 88), 0);
         assert_eq!(share_to_give(100_000, 100, 0), GIVEN_MAX);
+    }
+
+    #[test]
+    fn a_few_clients_with_short_requests_are_no_crowd() {
+        let is_crowd =
+            |busy, commands: u64, nanos: u64| Demand { reads: 1000, commands: 1000 * commands }.is_crowd(busy, 1000 * nanos);
+        assert!(!is_crowd(1, 1, 5000));
+        assert!(!is_crowd(8, 6, 20_000));
+        assert!(is_crowd(50, 1, 3000));
+        assert!(is_crowd(4, 32, 20_000), "pipelines");
+        assert!(is_crowd(4, 1, 200_000), "long values");
+        assert!(Demand::default().is_crowd(0, MEASURED_NANOS), "the work comes from other cores");
     }
 
     /// Another core would not know that it waits, and the client would get no more replies.

@@ -196,6 +196,7 @@ impl Engine {
                 self.pipeline = pipeline;
                 return input.len();
             };
+            self.balancer.note_commands(started);
             used = pipeline.commands[..started].last().map_or(used, |parsed| parsed.end);
             let goes_on = started == pipeline.commands.len() && matches!(rest, Rest::Nothing) && parsed_to < input.len();
             let connection = &mut self.host.core.connections[index];

@@ -218,7 +218,7 @@ impl Engine {
         limits::evict_clients(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         client_budget::evict_stuck(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         self.balancer.balance(&self.host.core.view, &mut self.host.core.connections);
-        self.switcher.measure(&self.host.core.view, &self.host.core.counters);
+        self.switcher.measure(&self.host.core.view, &self.host.core.counters, &self.balancer);
         self.txns.free_stream_of_segments(&self.host.core.view);
         if self.host.core.view.id() == ShardId::FIRST {
             saves::check_appending(&self.host.core.view, &mut self.host.core.requests, &mut self.host.mesh, &mut self.txns);

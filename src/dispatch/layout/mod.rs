@@ -12,7 +12,7 @@ pub(crate) mod entanglement;
 mod policy;
 mod switch;
 
-use super::clients::balance;
+use super::clients::balance::Balancer;
 use super::host::Host;
 use super::mesh::Mesh;
 use crate::core::Core;
@@ -56,7 +56,7 @@ pub(crate) struct Switcher {
 
 impl Switcher {
     /// Publishes this core's work and, on the first core, consults the policy. Call this several times a second.
-    pub(crate) fn measure(&mut self, view: &CoreView, counters: &Counters) {
+    pub(crate) fn measure(&mut self, view: &CoreView, counters: &Counters, balancer: &Balancer) {
         let passed = view.time.last_stamp().saturating_sub(self.measured_nanos);
         if view.node().cores == 1 || passed < MEASURED_NANOS {
             return;
@@ -78,7 +78,7 @@ impl Switcher {
                 is_merged,
                 workload: view.node().layout.workload(),
                 cpus: view.node().layout.cpus(),
-                first_load_percent: balance::load_of(view.node(), view.id()),
+                is_first_full: balancer.is_full(),
             });
         }
     }

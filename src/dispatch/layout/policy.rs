@@ -23,8 +23,6 @@ const EFFICIENCY: f64 = 0.6;
 const OVERHEAD_MIN: f64 = 0.5;
 /// One core can carry what keeps fewer CPUs busy than this, with room to spare.
 const CARRIED_CPUS_MAX: f64 = 0.6;
-/// The load from which the first core is full, percent.
-const FULL_PERCENT: u64 = 85;
 /// The gain that a split has to promise a full first core.
 const SPEED_UP_MIN: f64 = 1.2;
 
@@ -36,7 +34,7 @@ pub(crate) struct Measurement {
     pub workload: Workload,
     /// How many cores can have a CPU at once.
     pub cpus: usize,
-    pub first_load_percent: u64,
+    pub is_first_full: bool,
 }
 
 #[derive(Default)]
@@ -64,7 +62,7 @@ impl Measurement {
         if !self.is_merged {
             let is_carried = self.workload.cpu < CARRIED_CPUS_MAX || self.speed_up_of_split() < 1.0;
             (self.is_entangled(1.0) && is_carried).then_some(LASTING)
-        } else if self.first_load_percent >= FULL_PERCENT && self.speed_up_of_split() >= SPEED_UP_MIN {
+        } else if self.is_first_full && self.speed_up_of_split() >= SPEED_UP_MIN {
             Some(LASTING)
         } else {
             (!self.is_entangled(0.5)).then_some(CAUSE_ENDED)
@@ -115,9 +113,9 @@ mod tests {
                 is_merged: switches.len() % 2 == 1,
                 workload: mix.iter().fold(Workload::default(), add),
                 cpus,
-                first_load_percent: 0,
+                is_first_full: false,
             };
-            now.first_load_percent = (100.0 * now.work_seconds()) as u64;
+            now.is_first_full = now.work_seconds() >= 0.9;
             switches.extend(policy.wants_switch(&now).then_some(tenth));
         }
         switches
