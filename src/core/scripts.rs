@@ -11,10 +11,12 @@ use crate::observe::log;
 use hashbrown::HashMap;
 use kvconfig::Config;
 use kvheap::{Account, budget};
-use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, SharedRandom, Shebang};
+use kvscript::{CallSite, Callable, Digest, Interpreter, JsonSettings, Options, ScriptFlags, SharedRandom, Shebang, Source};
 use kvshard::command::AclCategory;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Error, Flags, Group};
 use sha1::{Digest as _, Sha1};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -38,8 +40,8 @@ pub(crate) struct Script {
     pub name: String,
     pub text: Arc<[u8]>,
     pub flags: ScriptFlags,
-    /// See [`Program::is_confined`].
-    is_confined: bool,
+    /// Where the keys come from that it uses besides the declared ones. `None`: that is unknown, or it needs more than keys.
+    key_prefixes: Option<Vec<Source>>,
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
     reach: Arc<Reach>,
@@ -70,7 +72,7 @@ impl Script {
             name,
             text: text.into(),
             flags: shebang.flags,
-            is_confined: false,
+            key_prefixes: None,
             skipped: shebang.len,
             reach,
             usage: Arc::default(),
@@ -92,6 +94,22 @@ pub(crate) struct ScriptCall {
 }
 
 impl ScriptCall {
+    /// Whether the script makes further keys, all of which are proven to have the hash tag of its declared ones. `args` are those of its command.
+    pub(crate) fn stays_in_slot(&self, args: Args<'_>) -> bool {
+        let Program::Script(script) = &self.program else { return false };
+        let Some(prefixes) = script.key_prefixes.as_ref().filter(|prefixes| !prefixes.is_empty() && self.keys > 0) else {
+            return false;
+        };
+        let slot = SlotId::of_key(args.at(KEYS_AT));
+        let has_tag = |prefix: &[u8]| SlotId::of_prefix(prefix) == Some(slot);
+        let mut keys = args.slice(KEYS_AT, KEYS_AT + self.keys).iter();
+        keys.all(has_tag)
+            && prefixes.iter().all(|prefix| match *prefix {
+                Source::Key | Source::KeyPrefix => true,
+                Source::ArgumentPrefix(at) => args.get(at.saturating_add(KEYS_AT + self.keys)).is_some_and(has_tag),
+            })
+    }
+
     /// Whether the run may [link keys](kvshard::keyspace::links). `args` are those of its command.
     #[inline]
     pub(crate) fn may_link(&self, view: &CoreView, args: Args<'_>) -> bool {
@@ -132,7 +150,7 @@ impl Program {
     /// Whether the code is proven to use no keys but its declared ones, and nothing else of the node. Such a script never has to
     /// be rolled back for what it asks, so it can travel like a command.
     pub(crate) fn is_confined(&self) -> bool {
-        matches!(self, Program::Script(script) if script.is_confined)
+        matches!(self, Program::Script(script) if script.key_prefixes.as_ref().is_some_and(Vec::is_empty))
     }
 
     /// Whether a run begins with all shards: see [`Reach::needs_all`] and [`Program::has_state`].
@@ -274,21 +292,35 @@ fn compile(script: &Script, interpreter: &mut Interpreter) -> Result<Callable, E
     compiled.map_err(|error| Error::Owned(format!("ERR Error compiling script (new function): {error}")))
 }
 
-fn uses_only_declared_keys(CallSite { command, are_keys }: &CallSite, registry: &Registry) -> bool {
-    let Some(command) = registry.by_word(command).filter(|command| command.subcommands.is_empty()) else { return false };
+/// See [`Script::key_prefixes`].
+fn key_prefixes(sites: &[CallSite], registry: &Registry) -> Option<Vec<Source>> {
+    let mut prefixes = BTreeSet::new();
+    for site in sites {
+        for source in sources_of_keys(site, registry)? {
+            prefixes.insert((*source)?);
+        }
+    }
+    prefixes.remove(&Source::Key);
+    Some(prefixes.into_iter().collect())
+}
+
+/// Those of the arguments that may be keys. `None`: the command may need more than the keys that it names.
+fn sources_of_keys<'a>(CallSite { command, sources }: &'a CallSite, registry: &Registry) -> Option<&'a [Option<Source>]> {
+    let command = registry.by_word(command).filter(|command| command.subcommands.is_empty())?;
     let spec = command.spec;
     match (&command.run, command.plan) {
-        _ if spec.dynamic_keys.is_some() || spec.linking.is_some() || spec.spans_databases => false,
-        (Run::Shard(_), Plan::OneKey(at)) => at.checked_sub(1).and_then(|at| are_keys.get(at)) == Some(&true),
-        (Run::Shard(_), Plan::Keys) => are_keys.iter().all(|is_key| *is_key),
+        _ if spec.dynamic_keys.is_some() || spec.linking.is_some() || spec.spans_databases => None,
+        (Run::Shard(_), Plan::OneKey(at)) => sources.get(at.checked_sub(1)?..at),
+        (Run::Shard(_), Plan::Keys) => Some(sources),
         // TIME, which rate limiters ask for.
         (Run::Node(_), _) => {
-            spec.group == Group::Server
+            let is_harmless = spec.group == Group::Server
                 && spec.flags.has(Flags::FAST)
                 && !spec.acl.any(AclCategory::ADMIN.with(AclCategory::DANGEROUS))
-                && spec.arity == 1
+                && spec.arity == 1;
+            is_harmless.then_some(&[])
         }
-        _ => false,
+        _ => None,
     }
 }
 
@@ -364,7 +396,7 @@ impl Scripts {
         let sites = compiled.as_ref().ok().and_then(|compiled| interpreter.call_sites(*compiled));
         self.give_back(interpreter);
         compiled?;
-        script.is_confined = sites.is_some_and(|sites| sites.iter().all(|site| uses_only_declared_keys(site, registry)));
+        script.key_prefixes = sites.and_then(|sites| key_prefixes(&sites, registry));
         let script = cache.add(Arc::new(script), stays);
         self.remember(cache, &script);
         Ok(script)
@@ -584,7 +616,33 @@ mod tests {
             ("'no such command', KEYS[1]", false),
         ] {
             let script = scripts.of_text((&cache, &REGISTRY), format!("redis.call({call})").as_bytes(), false, 1).unwrap();
-            assert_eq!(script.is_confined, is_confined, "{call}");
+            assert_eq!(Program::Script(script).is_confined(), is_confined, "{call}");
+        }
+    }
+
+    #[test]
+    fn a_script_stays_in_its_slot_if_each_key_begins_with_the_declared_hash_tag() {
+        let cache = ScriptCache::default();
+        let mut scripts = Scripts::new(&Config::default());
+        for (key, rest, stays) in [
+            ("ARGV[1] .. 7", "1 {q}:id {q}:job:", true),
+            ("ARGV[2]", "2 {q}:id a{q} other {q}", true),
+            ("KEYS[1] .. ':n'", "1 {q}", true),
+            ("ARGV[1] .. 7", "1 {q}:id {r}:job:", false),
+            ("ARGV[1] .. '}'", "1 {q}:id {q", false),
+            ("ARGV[1] .. 7", "1 {q}:id q", false),
+            ("ARGV[1] .. 7", "1 {}{q} {}{q}", false),
+            ("ARGV[1] .. 7", "0 {q}", false),
+            ("ARGV[2] .. 7", "1 {q} {q}", false),
+            ("ARGV[1e300]", "1 {q} {q}", false),
+            ("KEYS[1] .. ':n'", "1 q", false),
+            ("KEYS[2] .. ':n'", "2 {q} {r}", false),
+            ("'job:' .. KEYS[1]", "1 {q}", false),
+        ] {
+            let script = scripts.of_text((&cache, &REGISTRY), format!("redis.call('get', {key})").as_bytes(), false, 1).unwrap();
+            let call = ScriptCall { program: Program::Script(script), keys: rest[..1].parse().unwrap(), is_read_only: false };
+            let args = kvshard::command::ArgsBuf::from_line(&format!("EVAL text {rest}"));
+            assert_eq!(call.stays_in_slot(args.args()), stays, "{key} with {rest}");
         }
     }
 

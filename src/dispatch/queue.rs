@@ -5,7 +5,7 @@
 //! work is queued, as far as the core may read ahead, so those of a pipeline are in flight together.
 //!
 //! A barrier stops all later work of the shard, so it must not wait long for a holder such as a huge MIGRATE. After
-//! [`patience_nanos`] it leaves the queue, and is tried again later with more patience.
+//! [`patience_nanos`] it leaves the queue, and is tried again later with more patience. Only a script stays whose client has gone on.
 //!
 //! The queue runs nothing: the [host](super::host) takes what is granted.
 
@@ -106,6 +106,11 @@ impl Work {
             Work::Acquire(acquire) => acquire.is_followed,
             Work::Job { .. } => false,
         }
+    }
+
+    /// Whether the work must not leave the queue, although it is a barrier.
+    fn keeps_its_place(&self) -> bool {
+        matches!(self, Work::Command { item, .. } if item.is_confined_to_slot())
     }
 
     fn is_script(&self) -> bool {
@@ -247,6 +252,7 @@ impl WorkQueue {
     fn push_attempt(&mut self, counters: &mut Counters, time: &CoreTime, request: LockRequest, queued: Queued) {
         let (gives_up_nanos, must_wait) = match &request {
             LockRequest::Keys(ids) => (u64::MAX, !self.locks.are_free(ids.iter().copied())),
+            LockRequest::Shard if queued.work.keeps_its_place() => (u64::MAX, !self.locks.is_quiet()),
             LockRequest::Shard => (time.nanos() + patience_nanos(queued.attempt), !self.locks.is_quiet()),
         };
         counters.mesh.lock_waits += u64::from(must_wait);

@@ -427,12 +427,21 @@ impl Grammar {
         let all: Vec<&str> = self.commands.iter().filter(may_run).map(|(line, _)| *line).collect();
         let (mut keys, mut words) = (Vec::new(), Vec::new());
         let named = [100, 50, 0][random.below(3)];
+        // Like a job queue's script, which declares one key with a hash tag and makes the others.
+        let tagged: Vec<&str> = self.keys.iter().copied().filter(|key| key.starts_with("{t}")).collect();
+        let has_tag = !tagged.is_empty() && random.chance(20);
         for _ in 0..1 + random.below(4) {
             let line = if all.is_empty() { "GET k" } else { *random.pick(&all) };
-            let command: Vec<Vec<u8>> = line.split(' ').map(|word| self.word(random, word)).collect();
+            let mut command: Vec<Vec<u8>> = line.split(' ').map(|word| self.word(random, word)).collect();
+            for key in command.iter_mut().filter(|word| has_tag && is_key(word)) {
+                *key = random.pick(&tagged).as_bytes().to_vec();
+            }
             keys.extend(command.iter().skip(1).filter(|word| is_key(word) && random.chance(named)).cloned());
             words.extend(command);
             words.push(b"|".to_vec());
+        }
+        if has_tag {
+            keys = vec![random.pick(&tagged).as_bytes().to_vec()];
         }
         // The script's text must mention a flush if it runs FLUSHALL, FLUSHDB or SWAPDB, unless that is its first command.
         let is_flush = |word: &Vec<u8>| word.starts_with(b"FLUSH") || *word == b"SWAPDB";
@@ -441,7 +450,7 @@ impl Grammar {
         // The node remembers which scripts needed all shards. Vary the text, so that it also sees unknown scripts.
         let text = if random.chance(50) { format!("{text} -- {}", random.below(1000)) } else { text };
         let (name, text) = match &self.extras {
-            _ if random.chance(30) => ("EVAL", unrolled(&keys, &words)),
+            _ if has_tag || random.chance(30) => ("EVAL", unrolled(&keys, &words)),
             Some(extras) if !words.iter().any(is_flush) => extras.call(random, text),
             _ => ("EVAL", text),
         };

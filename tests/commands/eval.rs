@@ -498,6 +498,44 @@ fn a_script_that_waits_for_the_target_of_migrate_is_busy() {
     }
 }
 
+/// Such a script travels in its pipeline, so it must keep its place however long a key of its slot is locked.
+#[test]
+fn a_script_that_makes_a_locked_key_stays_ahead_of_its_clients_later_commands() {
+    const COUNT: &str = "return {redis.call('incr', ARGV[1] .. 'n'), redis.call('incr', ARGV[1] .. 'locked')}";
+    let server = Server::kvcore(3, &["--merge-shards", "no", "--appendonly", "yes"]);
+    let mut client = server.client();
+    let mut migrating = server.client();
+    for core in 0..3 {
+        let [tag, beside] = ["queue", "beside"].map(|name| format!("{{{}}}", key_of(core, 3, name)));
+        let count = |tag: &str| format!("EVAL \"{COUNT}\" 1 {tag} {tag}");
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        ok(&mut client, &format!("SET {tag}locked 10"));
+        migrating.send(&[
+            "MIGRATE",
+            "127.0.0.1",
+            &silent.local_addr().unwrap().port().to_string(),
+            &format!("{tag}locked"),
+            "0",
+            "60000",
+        ]);
+        let connection = silent.accept().unwrap();
+        assert_eq!(client.run(&count(&beside)).items(), [1, 1].map(Value::Integer), "another slot does not wait");
+        let lines = [count(&tag), format!("INCRBY {tag}n 100"), count(&beside), count(&tag)];
+        let target = std::thread::spawn(move || {
+            std::thread::sleep(Duration::from_millis(50));
+            drop((silent, connection));
+        });
+        let replies = client.pipeline(&lines.map(|line| harness::words(&line)));
+        target.join().unwrap();
+        assert!(migrating.reply().is_error());
+        assert_eq!(replies[1].integer(), 101);
+        assert_eq!(
+            [0, 2, 3].map(|at| replies[at].items()),
+            [[1, 11], [2, 2], [102, 12]].map(|pair| pair.map(Value::Integer).to_vec())
+        );
+    }
+}
+
 #[test]
 fn scripts_keep_to_their_slots_in_a_cluster() {
     let replies = [REDIS, ONE, TWO].map(|program| {

@@ -51,7 +51,7 @@ fn a_script_that_has_strayed_returns_to_its_shard() {
     let mut on_all_shards = |tag: &str, runs| {
         let count = || ["alone", "on_all_shards"].map(|kind| server.info_number(&format!("kvcore_transactions_{kind}")));
         let before = count();
-        run_all(&mut client, vec![format!("EVAL return(redis.call('incr',ARGV[1])) 1 {home} {tag}n"); runs]);
+        run_all(&mut client, vec![format!("EVAL return(redis.call('incr',unpack(ARGV))) 1 {home} {tag}n"); runs]);
         count() != before
     };
     assert!(on_all_shards(&away, 100));

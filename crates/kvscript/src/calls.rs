@@ -1,8 +1,9 @@
-//! Finds all commands that a script can call, and which of their arguments are elements of `KEYS`, without running the script.
+//! Finds all commands that a script can call, and where their arguments come from, without running the script.
 //!
 //! This is abstract interpretation of the script's bytecode. It follows `redis`, `redis.call` and `KEYS` through the registers, and
 //! gives up as soon as one of them could get out of sight: into a table, to another function, or into a closure. It also gives up
 //! on globals that lead back to them, such as `_G` and `loadstring`. So a result is a proof, and no result says nothing.
+//! `ARGV` is followed in the same way. If it gets out of sight, the script may change it, and nothing is said about its elements.
 //!
 //! The bytecode is in the format of Lua 5.1's `lua_dump` on this machine, and comes from the compiler, never from a client.
 
@@ -13,29 +14,41 @@ const INSTRUCTIONS_MAX: usize = 2048;
 const HEADER_BYTES: usize = 12;
 /// Globals through which a script can reach neither `redis` nor `KEYS`.
 const HARMLESS: &[&str] = &[
-    "ARGV", "assert", "bit", "cjson", "cmsgpack", "error", "ipairs", "math", "next", "pairs", "pcall", "select", "string",
-    "struct", "table", "tonumber", "tostring", "type", "unpack",
+    "assert", "bit", "cjson", "cmsgpack", "error", "ipairs", "math", "next", "pairs", "pcall", "select", "string", "struct",
+    "table", "tonumber", "tostring", "type", "unpack",
 ];
 
 /// A place where a script calls `redis.call` or `redis.pcall`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CallSite {
     pub command: Vec<u8>,
-    /// For each argument after the command, whether it is an element of `KEYS`. If the number of arguments is unknown, one
-    /// `false` stands for all after the last such element.
-    pub are_keys: Vec<bool>,
+    /// One for each argument after the command. If the number of arguments is unknown, one `None` stands for all after the last known one.
+    pub sources: Vec<Option<Source>>,
+}
+
+/// Where a command's argument comes from.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Source {
+    /// It is an element of `KEYS`.
+    Key,
+    /// It begins with an element of `KEYS`.
+    KeyPrefix,
+    /// It begins with the element of `ARGV` that has this index, counted from 0.
+    ArgumentPrefix(usize),
 }
 
 /// What is known of a register.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Value {
-    /// Anything but `Keys`, `Api` or `Call`.
+    /// Anything but `Keys`, `Arguments`, `Api` or `Call`.
     Plain,
     /// The constant with this index.
     Constant(usize),
-    /// An element of `KEYS`, or nil.
-    Key,
+    /// A string from this source, or nil.
+    Text(Source),
     Keys,
+    /// The table `ARGV`.
+    Arguments,
     /// The table `redis`.
     Api,
     /// `redis.call` or `redis.pcall`.
@@ -46,7 +59,20 @@ enum Value {
 
 impl Value {
     fn is_harmless(self) -> bool {
-        matches!(self, Value::Plain | Value::Constant(_) | Value::Key)
+        matches!(self, Value::Plain | Value::Constant(_) | Value::Text(_))
+    }
+
+    fn source(self) -> Option<Source> {
+        if let Value::Text(source) = self { Some(source) } else { None }
+    }
+
+    /// The result of a concatenation that begins with this value.
+    fn extended(self) -> Value {
+        match self {
+            Value::Text(Source::Key) => Value::Text(Source::KeyPrefix),
+            Value::Text(_) => self,
+            _ => Value::Plain,
+        }
     }
 
     fn or(self, other: Value) -> Value {
@@ -69,7 +95,7 @@ mod op {
     pub(crate) const SETTABLE: u32 = 9;
     pub(crate) const NEWTABLE: u32 = 10;
     pub(crate) const SELF: u32 = 11;
-    /// From here to `CONCAT`: arithmetic, `not` and `#`.
+    /// From here to before `CONCAT`: arithmetic, `not` and `#`.
     pub(crate) const ADD: u32 = 12;
     pub(crate) const CONCAT: u32 = 21;
     pub(crate) const JMP: u32 = 22;
@@ -90,8 +116,14 @@ mod op {
 struct Function<'a> {
     registers: usize,
     code: Vec<u32>,
-    /// The text of each constant; `None`: it is no string.
-    constants: Vec<Option<&'a [u8]>>,
+    constants: Vec<Constant<'a>>,
+}
+
+#[derive(Clone, Copy)]
+enum Constant<'a> {
+    Text(&'a [u8]),
+    Number(f64),
+    Other,
 }
 
 impl<'a> Function<'a> {
@@ -108,21 +140,32 @@ impl<'a> Function<'a> {
         let instructions = int(dump).filter(|count| *count as usize <= INSTRUCTIONS_MAX)?;
         let code = (0..instructions).map(|_| int(dump)).collect::<Option<_>>()?;
         let constants = (0..int(dump)?).map(|_| match dump.split_off_first()? {
-            0 => Some(None),
-            1 => dump.split_off(..1).map(|_| None),
-            3 => dump.split_off(..8).map(|_| None),
-            _ => string(dump).map(Some),
+            0 => Some(Constant::Other),
+            1 => dump.split_off(..1).map(|_| Constant::Other),
+            3 => Some(Constant::Number(f64::from_ne_bytes(*dump.split_off(..8)?.first_chunk()?))),
+            _ => string(dump).map(Constant::Text),
         });
         Some(Function { registers: registers.into(), code, constants: constants.collect::<Option<_>>()? })
     }
 
-    fn text(&self, value: Value) -> Option<&'a [u8]> {
-        if let Value::Constant(at) = value { *self.constants.get(at)? } else { None }
+    fn constant(&self, value: Value) -> Option<Constant<'a>> {
+        if let Value::Constant(at) = value { self.constants.get(at).copied() } else { None }
     }
 
-    fn global(&self, name: usize) -> Option<Value> {
+    fn text(&self, value: Value) -> Option<&'a [u8]> {
+        if let Constant::Text(text) = self.constant(value)? { Some(text) } else { None }
+    }
+
+    /// The position from 0 that a constant names in an array.
+    fn index(&self, value: Value) -> Option<usize> {
+        let Constant::Number(number) = self.constant(value)? else { return None };
+        (number >= 1.0 && number.fract() == 0.0).then(|| number as usize - 1)
+    }
+
+    fn global(&self, name: usize, argv: Value) -> Option<Value> {
         match self.text(Value::Constant(name))? {
             b"KEYS" => Some(Value::Keys),
+            b"ARGV" => Some(argv),
             b"redis" | b"server" => Some(Value::Api),
             name => HARMLESS.iter().any(|known| known.as_bytes() == name).then_some(Value::Plain),
         }
@@ -130,14 +173,15 @@ impl<'a> Function<'a> {
 
     fn element(&self, table: Value, key: Value) -> Option<Value> {
         match table {
-            Value::Keys => Some(Value::Key),
+            Value::Keys => Some(Value::Text(Source::Key)),
+            Value::Arguments => Some(self.index(key).map_or(Value::Plain, |at| Value::Text(Source::ArgumentPrefix(at)))),
             Value::Api => Some(if matches!(self.text(key)?, b"call" | b"pcall") { Value::Call } else { Value::Plain }),
             table => table.is_harmless().then_some(Value::Plain),
         }
     }
 
     /// Applies the instruction at `at` to the registers. Returns the instructions that may follow, and the command that it calls.
-    fn step(&self, at: usize, registers: &mut [Value]) -> Option<(Vec<usize>, Option<CallSite>)> {
+    fn step(&self, at: usize, registers: &mut [Value], argv: Value) -> Option<(Vec<usize>, Option<CallSite>)> {
         let word = *self.code.get(at)?;
         let [a, b, c, bx] = [word >> 6 & 0xff, word >> 23, word >> 14 & 0x1ff, word >> 14].map(|field| field as usize);
         let target = (at + 1 + bx).wrapping_sub((1 << 17) - 1);
@@ -154,10 +198,11 @@ impl<'a> Function<'a> {
                 (a..a + 1, Value::Plain)
             }
             op::LOADNIL => (a..b + 1, Value::Plain),
-            op::GETGLOBAL => (a..a + 1, self.global(bx)?),
+            op::GETGLOBAL => (a..a + 1, self.global(bx, argv)?),
             op::GETTABLE => (a..a + 1, self.element(operand(b)?, operand(c)?)?),
             op::SETTABLE => harmless(&[operand(a)?, operand(b)?, operand(c)?]).map(|()| (0..0, Value::Plain))?,
-            op::NEWTABLE | op::ADD..=op::CONCAT => (a..a + 1, Value::Plain),
+            op::NEWTABLE | op::ADD..op::CONCAT => (a..a + 1, Value::Plain),
+            op::CONCAT => (a..a + 1, operand(b)?.extended()),
             op::SELF => harmless(&[operand(b)?]).map(|()| (a..a + 2, Value::Plain))?,
             op::SETLIST if c > 0 => harmless(listed(b + 1)?).map(|()| (0..0, Value::Plain))?,
             op::CALL | op::TAILCALL => {
@@ -190,48 +235,61 @@ impl<'a> Function<'a> {
     /// `is_open`: the arguments end with the results of a call, and further registers that are no arguments.
     fn call_site(&self, arguments: &[Value], is_open: bool) -> Option<CallSite> {
         let (command, arguments) = arguments.split_first()?;
-        let mut are_keys: Vec<bool> = arguments.iter().map(|value| *value == Value::Key).collect();
+        let mut sources: Vec<_> = arguments.iter().map(|value| value.source()).collect();
         if is_open {
-            are_keys.truncate(are_keys.iter().rposition(|is_key| *is_key).map_or(0, |last| last + 1));
-            are_keys.push(false);
+            sources.truncate(sources.iter().rposition(Option::is_some).map_or(0, |last| last + 1));
+            sources.push(None);
         }
-        Some(CallSite { command: self.text(*command)?.to_vec(), are_keys })
+        Some(CallSite { command: self.text(*command)?.to_vec(), sources })
+    }
+
+    /// `argv`: what the global `ARGV` counts as.
+    fn call_sites(&self, argv: Value) -> Option<Vec<CallSite>> {
+        let mut known: Vec<Option<Vec<Value>>> = vec![None; self.code.len()];
+        *known.first_mut()? = Some(vec![Value::Plain; self.registers]);
+        let (mut due, mut sites) = (vec![0], BTreeMap::new());
+        while let Some(at) = due.pop() {
+            let mut registers = known[at].clone()?;
+            let (followers, site) = self.step(at, &mut registers, argv)?;
+            sites.extend(site.map(|site| (at, site)));
+            for next in followers {
+                let before = known.get_mut(next)?;
+                let joined = |before: &Vec<Value>| before.iter().zip(&registers).map(|(one, other)| one.or(*other)).collect();
+                let after = Some(before.as_ref().map_or_else(|| registers.clone(), joined));
+                if std::mem::replace(before, after) != *before {
+                    due.push(next);
+                }
+            }
+        }
+        Some(sites.into_values().collect())
     }
 }
 
 /// All places where the script with this bytecode calls a command. `None`: they cannot be told.
 pub(crate) fn call_sites(dump: &[u8]) -> Option<Vec<CallSite>> {
     let function = Function::read(dump)?;
-    let mut known: Vec<Option<Vec<Value>>> = vec![None; function.code.len()];
-    *known.first_mut()? = Some(vec![Value::Plain; function.registers]);
-    let (mut due, mut sites) = (vec![0], BTreeMap::new());
-    while let Some(at) = due.pop() {
-        let mut registers = known[at].clone()?;
-        let (followers, site) = function.step(at, &mut registers)?;
-        sites.extend(site.map(|site| (at, site)));
-        for next in followers {
-            let before = known.get_mut(next)?;
-            let joined = |before: &Vec<Value>| before.iter().zip(&registers).map(|(one, other)| one.or(*other)).collect();
-            let after = Some(before.as_ref().map_or_else(|| registers.clone(), joined));
-            if std::mem::replace(before, after) != *before {
-                due.push(next);
-            }
-        }
-    }
-    Some(sites.into_values().collect())
+    function.call_sites(Value::Arguments).or_else(|| function.call_sites(Value::Plain))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Source;
     use crate::{Interpreter, Options};
 
-    /// Each call as its command and a letter for each argument: `k` for an element of KEYS.
+    /// Each call as its command and a letter for each argument: `k` for an element of KEYS, `p` for a text that begins with one, and
+    /// a digit for one that begins with that element of ARGV.
     fn calls(script: &str) -> Option<String> {
         let options = Options { memory_max: 1 << 24, version: kvshard::Version::BASE, has_deprecated_api: false };
         let mut interpreter = Interpreter::new(options, 1).unwrap();
         let callable = interpreter.prepare(&[0; 20], script.as_bytes()).unwrap();
         let shown = interpreter.call_sites(callable)?.into_iter().map(|site| {
-            let letters: String = site.are_keys.iter().map(|is_key| if *is_key { 'k' } else { '-' }).collect();
+            let letter = |source: &Option<Source>| match source {
+                Some(Source::Key) => 'k',
+                Some(Source::KeyPrefix) => 'p',
+                Some(Source::ArgumentPrefix(at)) => char::from(b'1' + *at as u8),
+                None => '-',
+            };
+            let letters: String = site.sources.iter().map(letter).collect();
             format!("{} {letters}", String::from_utf8(site.command).unwrap())
         });
         Some(shown.collect::<Vec<_>>().join(", "))
@@ -253,9 +311,32 @@ mod tests {
     }
 
     #[test]
+    fn the_beginning_of_a_concatenation_is_followed() {
+        for (script, right) in [
+            ("redis.call('get', KEYS[1] .. ':' .. ARGV[1])", "get p"),
+            ("redis.call('hset', ARGV[2] .. redis.call('incr', KEYS[1]), 'data', ARGV[3])", "incr k, hset 2-3"),
+            ("local key = ARGV[1] for i = 1, 3 do key = key .. i redis.call('del', key) end", "del 1"),
+            ("local queue = KEYS[1] local jobs = queue .. ':jobs' redis.call('smove', queue, jobs .. 1, 'x')", "smove kp-"),
+        ] {
+            assert_eq!(calls(script).as_deref(), Some(right), "{script}");
+        }
+    }
+
+    #[test]
     fn what_may_be_another_key_is_none() {
         for script in [
-            "redis.call('get', KEYS[1] .. ':x')",
+            "redis.call('get', 'x:' .. KEYS[1])",
+            "redis.call('get', ARGV[#ARGV])",
+            "redis.call('get', ARGV[1.5])",
+            "redis.call('get', ARGV[0])",
+            "redis.call('get', ARGV['1'])",
+            "redis.call('get', ARGV[1] + 1)",
+            "redis.call('get', ARGV[1]:sub(2))",
+            "redis.call('get', ARGV[1] or ARGV[2])",
+            "ARGV[1] = 'other' redis.call('get', ARGV[1])",
+            "for i = 1, 2 do redis.call('get', ARGV[1]) table.remove(ARGV, 1) end",
+            "local words = {ARGV} words[1][1] = 'other' redis.call('get', ARGV[1])",
+            "local words = ARGV[2] and ARGV or {} words[1] = 'other' redis.call('get', ARGV[1])",
             "local key = KEYS[1] if ARGV[1] then key = ARGV[1] end redis.call('get', key)",
             "redis.call('get', KEYS[1] or 'other')",
             "redis.call('get', ARGV[1] and KEYS[1] or ARGV[2])",

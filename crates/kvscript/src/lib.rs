@@ -32,7 +32,7 @@ mod sandbox;
 mod shebang;
 mod stack;
 
-pub use calls::CallSite;
+pub use calls::{CallSite, Source};
 pub use functions::{Function, is_name};
 pub use host::{Callable, Log, Options, YieldReason};
 pub use interpreter::{Digest, Interpreter, Parked, Start, digest_of_hex};

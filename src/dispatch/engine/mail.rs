@@ -135,7 +135,7 @@ impl Engine {
             Some(error) => host::refuse_item(&mut self.host.core.counters, item, &error, replies),
             None => {
                 let call = self.scripts.look_up(&self.host.core.view, &mut self.host.core.store, command, args);
-                if let Some(mut reply) = self.run_script(caller, (command, args), call, item.key) {
+                if let Some(mut reply) = self.run_script(caller, (command, args), call, item.key, item.is_confined_to_slot()) {
                     replies.push(item.origin, &mut reply);
                     self.scripts.cache.recycle(reply);
                 } else if item.is_followed {

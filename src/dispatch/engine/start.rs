@@ -147,7 +147,7 @@ impl Engine {
         let caller = Caller::of(&self.host.core.connections, index);
         // Stall first: what the script publishes to its own client has to follow the reply.
         let stall = std::mem::replace(&mut self.host.core.connections[index].stall, Stall::Pending);
-        if let Some(reply) = self.run_script(caller, (command, args), call, key) {
+        if let Some(reply) = self.run_script(caller, (command, args), call, key, false) {
             self.host.core.connections[index].stall = stall;
             self.host.core.connections.append_reply(&self.host.core.view, index, &reply);
             self.scripts.cache.recycle(reply);
@@ -165,6 +165,7 @@ impl Engine {
     }
 
     /// Runs a script on this core's shard, which is in place with the declared keys. `None`: the reply comes later.
+    /// See [`Item::is_confined_to_slot`].
     #[inline]
     pub(super) fn run_script(
         &mut self,
@@ -172,10 +173,11 @@ impl Engine {
         (command, args): (&'static Registered, Args<'_>),
         call: Result<ScriptCall, Error>,
         key: Option<KeyHint>,
+        is_confined_to_slot: bool,
     ) -> Option<Vec<u8>> {
         let host = &mut self.host;
         let body = || Body::of_command(caller, command, args.to_buf(), None);
-        match self.scripts.run_on_shard(host, caller, (command, args), call, key) {
+        match self.scripts.run_on_shard(host, caller, (command, args), call, key, is_confined_to_slot) {
             OnShard::Replied(reply) => return Some(reply),
             OnShard::NeedsShard => {
                 let item = match caller.origin {
@@ -220,9 +222,11 @@ impl Engine {
     ) {
         match route {
             Route::Round(Target::One(shard)) => {
-                let is_confined = script.is_some_and(|script| self.router(index).keeps_its_place(&script));
-                let item = self.item(index, shard, (command, args), key, is_confined);
-                item.into_iter().for_each(|item| self.host.send_item(shard, item, args));
+                let script = script.filter(|script| self.router(index).keeps_its_place(script, args));
+                if let Some(item) = self.item(index, shard, (command, args), key, script.is_some()) {
+                    let is_barrier = script.is_some_and(|script| !script.program.is_confined());
+                    self.host.send_item(shard, Item { is_barrier, ..item }, args);
+                }
             }
             Route::Round(_) => self.scatter(index, ScatterForm::Command, [(command, args, key)].into_iter()),
             Route::Group(GroupKind::ScatterRead) => {

@@ -1,6 +1,7 @@
 //! The batches of [rounds](crate::dispatch::mesh::round): the shard's loop over one, and its return to the origin core.
 
 use super::{Host, refuse_item};
+use crate::core::scripts::KEYS_AT;
 use crate::dispatch::mesh::batch::{Batch, FragmentEnd, Item, Share};
 use crate::dispatch::mesh::buffers::{Reusable, Span};
 use crate::dispatch::mesh::message::{Answer, MeshRequest, Message};
@@ -47,7 +48,10 @@ impl Host {
                 let start = batch.replies.len();
                 if self.withholds(from, batch, &share, op.step) {
                     batch.end_reply(share.origin_of(&op), ReplyExtras::withheld());
-                } else if self.mesh.is_ahead_of(from) || self.queue.has_to_queue(&self.core.store, &session, op.command, args) {
+                } else if self.mesh.is_ahead_of(from)
+                    || (share.run.is_barrier && self.queue.locks().has_keys_beside(args.at(KEYS_AT)))
+                    || self.queue.has_to_queue(&self.core.store, &session, op.command, args)
+                {
                     self.postpone(batch, share.item(&op, session, rank), op.span);
                 } else {
                     self.begin_run(rank, RunKind::OnShard);

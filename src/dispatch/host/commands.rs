@@ -47,10 +47,10 @@ impl Host {
         if self.core.view.has_all_keys() {
             return self.queue_item(item, args);
         }
-        let Item { origin, session, is_followed, may_restart, .. } = item;
+        let Item { origin, session, is_followed, may_restart, is_barrier, .. } = item;
         let connection = &self.core.connections[origin.index];
         let stalls = connection.stall == Stall::AwaitingBlock(origin.place);
-        let run = StepRun { session, may_restart, stalls, ..StepRun::of(origin, connection, is_followed) };
+        let run = StepRun { session, may_restart, is_barrier, stalls, ..StepRun::of(origin, connection, is_followed) };
         self.mesh.send_command(run, shard, (item.command, args, item.key));
         self.core.counters.hops += u64::from(shard != self.core.view.id());
     }

@@ -6,8 +6,8 @@
 //!
 //! A request for the whole shard is a *barrier*: it waits for all earlier requests, and all later ones wait for it.
 //!
-//! Locks are identified by a keyed hash. A collision makes one request wait for an unrelated earlier one, which is harmless. Each
-//! call costs time in proportion to the keys of the request.
+//! Locks are identified by the key's slot and a keyed hash. A collision makes one request wait for an unrelated earlier one, which is
+//! harmless. A request costs time in proportion to its keys.
 
 #[cfg(test)]
 mod model;
@@ -17,10 +17,14 @@ use crate::core::registry::Registered;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use kvshard::Args;
+use kvshard::keyspace::slot::SlotId;
 use kvshard::keyspace::{ClientId, KeyHasher};
 use slab::Slab;
 use std::collections::VecDeque;
 use std::hash::Hash;
+
+/// The bits of a key's [`LockId`] below its slot.
+const HASH_BITS: u32 = 50;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct LockId(u64);
@@ -94,7 +98,7 @@ impl<W> Locks<W> {
 
     #[inline]
     pub(crate) fn id(&self, key: &[u8]) -> LockId {
-        LockId(self.hasher.member(key).position)
+        LockId(u64::from(SlotId::of_key(key).0) << HASH_BITS | self.hasher.member(key).position >> (u64::BITS - HASH_BITS))
     }
 
     /// The locks of a command's linked keys.
@@ -119,6 +123,15 @@ impl<W> Locks<W> {
     /// Whether any single key is locked or awaited.
     pub(crate) fn has_keys(&self) -> bool {
         !self.queues.is_empty()
+    }
+
+    /// Whether any key in the slot of `key` is locked or awaited. This looks at all locks.
+    #[inline]
+    pub(crate) fn has_keys_beside(&self, key: &[u8]) -> bool {
+        self.has_keys() && {
+            let slot = u64::from(SlotId::of_key(key).0);
+            self.queues.keys().any(|id| id.0 >> HASH_BITS == slot)
+        }
     }
 
     pub(crate) fn is_claimed(&self) -> bool {

@@ -99,9 +99,10 @@ pub(crate) struct StepRun {
     /// That of the first step's reply.
     pub origin: Origin,
     pub session: Session,
-    /// See [`Item::is_followed`] and [`Item::may_restart`].
+    /// See the fields of [`Item`].
     pub is_followed: bool,
     pub may_restart: bool,
+    pub is_barrier: bool,
     /// The connection waits for this step, which is a run by itself.
     pub stalls: bool,
     /// Nobody reads the replies.
@@ -124,7 +125,17 @@ impl StepRun {
     /// For steps behind which their connection goes on.
     #[inline]
     pub(crate) fn new(origin: Origin, session: Session, is_followed: bool, is_silent: bool) -> StepRun {
-        StepRun { origin, session, is_followed, may_restart: false, stalls: false, is_silent, is_tail: false, expected_bytes: 0 }
+        StepRun {
+            origin,
+            session,
+            is_followed,
+            may_restart: false,
+            is_barrier: false,
+            stalls: false,
+            is_silent,
+            is_tail: false,
+            expected_bytes: 0,
+        }
     }
 }
 
@@ -210,7 +221,7 @@ pub(crate) struct Item {
     pub command: &'static Registered,
     /// The command is a script, and its client's later commands wait for it.
     pub may_restart: bool,
-    /// The command is a script that waits until no key of the shard is locked.
+    /// The command is a script that may use undeclared keys. If it has to wait, it waits until no key of the shard is locked.
     pub is_barrier: bool,
     /// The first key's argument index and table position, if the sender has computed them.
     pub key: Option<KeyHint>,
@@ -220,6 +231,11 @@ pub(crate) struct Item {
 }
 
 impl Item {
+    /// Whether the command is a script that [stays in its slot](crate::core::scripts::ScriptCall::stays_in_slot), and keeps its place in the order.
+    pub(crate) fn is_confined_to_slot(&self) -> bool {
+        self.is_barrier && !self.may_restart
+    }
+
     /// Whether the command may write, and is followed.
     #[inline]
     pub(crate) fn is_followed_write(&self) -> bool {
@@ -249,9 +265,9 @@ impl Default for Terms {
 
 impl Share {
     pub(crate) fn item(&self, op: &Op, session: Session, rank: Rank) -> Item {
-        let StepRun { is_followed, may_restart, .. } = self.run;
+        let StepRun { is_followed, may_restart, is_barrier, .. } = self.run;
         let origin = self.origin_of(op);
-        Item { origin, session, command: op.command, may_restart, is_barrier: false, key: op.key, is_followed, rank }
+        Item { origin, session, command: op.command, may_restart, is_barrier, key: op.key, is_followed, rank }
     }
 
     #[inline]

@@ -105,7 +105,7 @@ impl Router<'_> {
         call: &ScriptCall,
         uses: &mut Vec<KeyUse>,
     ) -> Route {
-        let is_confined = call.program.is_confined();
+        let is_confined = call.program.is_confined() || self.is_confined_to_slot(call, args);
         let hasher = self.core.view.hasher();
         let target =
             match keys::with_linked(keys::target(command, args, hasher, self.core.view.id(), uses), command, args, hasher) {
@@ -131,8 +131,16 @@ impl Router<'_> {
     }
 
     /// See [`decide::keeps_its_place`].
-    pub(crate) fn keeps_its_place(&self, call: &ScriptCall) -> bool {
-        decide::keeps_its_place(call.program.is_confined(), !call.is_read_only, self.core_facts())
+    pub(crate) fn keeps_its_place(&self, call: &ScriptCall, args: Args<'_>) -> bool {
+        let is_confined = call.program.is_confined() || self.is_confined_to_slot(call, args);
+        decide::keeps_its_place(is_confined, !call.is_read_only, self.core_facts())
+    }
+
+    /// Whether a script needs no more than its shard, although it makes keys. Such a key could have a blocked client that needs another shard. And with a tier,
+    /// the script would wait for the reads of all other keys.
+    fn is_confined_to_slot(&self, call: &ScriptCall, args: Args<'_>) -> bool {
+        let view = &self.core.view;
+        view.hasher().shards() > 1 && view.hasher().awaited().is_empty() && !view.settings().is_tiered && call.stays_in_slot(args)
     }
 
     /// Whether a node command may begin before its client's earlier commands are answered. A run of PUBLISH commands, or of

@@ -131,7 +131,11 @@ impl ScriptRunner {
                 return Err(UNDECLARED);
             }
             if undo.is_none() && !program.is_confined() && !rules.has_strayed && host.core.view.node().cores > 1 {
-                rules.has_strayed = strays(&host.core.view, known, command, args);
+                let strays = strays(&host.core.view, known, command, args);
+                if strays && rules.is_confined_to_slot {
+                    return Err(UNDECLARED);
+                }
+                rules.has_strayed = strays;
             }
             let availability =
                 undo.as_mut().map_or(Availability::Yes, |undo| keep_for_undo(host, space, undo, rules, known, (command, args)));

@@ -8,7 +8,8 @@
 //! script that does not hold all of the node's keys keeps what it is about to change ([`Undo`]). If it needs a key that it
 //! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) notes that, and
 //! later runs start with all shards while many stray. Cost: with several shards, an image of each
-//! change, and an extra run now and then. A [confined](Program::is_confined) script on the shard of its keys pays nothing.
+//! change, and an extra run now and then. A [confined](Program::is_confined) script on the shard of its keys pays nothing, and neither does one that
+//! [stays in its slot](ScriptCall::stays_in_slot).
 //!
 //! A library's variables cannot be rolled back. So a function that is about to change them is treated like one that needs a key
 //! that it does not hold, and from then on all calls of its [library](crate::exchange::functions::LibraryState) hold all shards.
@@ -122,6 +123,8 @@ struct Rules {
     has_published: bool,
     /// The script has its library's variables, so it can't start again.
     has_state: bool,
+    /// The script is proven to need only keys of one slot, none of which is locked.
+    is_confined_to_slot: bool,
     /// The script holds all keys, and has needed more than the shard of its declared ones.
     has_strayed: bool,
     is_out_of_memory: bool,
@@ -208,12 +211,13 @@ impl ScriptRunner {
         (command, args): (&'static Registered, Args<'_>),
         call: Result<ScriptCall, Error>,
         key: Option<KeyHint>,
+        is_confined_to_slot: bool,
     ) -> OnShard {
         let is_one_of_several = !host.core.view.has_all_keys();
-        if is_one_of_several && call.as_ref().is_ok_and(|call| call.program.needs_all() && !call.program.is_confined()) {
+        let is_confined = is_confined_to_slot || call.as_ref().is_ok_and(|call| call.program.is_confined());
+        if is_one_of_several && !is_confined && call.as_ref().is_ok_and(|call| call.program.needs_all()) {
             return OnShard::NeedsAllShards;
         }
-        let is_confined = call.as_ref().is_ok_and(|call| call.program.is_confined());
         let may_restart = !is_confined && (is_one_of_several || host.queue.locks().has_keys() || host.runs_late());
         let mut running = match call.and_then(|call| self.begin(host, caller, call, args, may_restart.then(Undo::default))) {
             Ok(running) => running,
@@ -229,6 +233,7 @@ impl ScriptRunner {
                 ));
             }
         };
+        running.rules.is_confined_to_slot = is_confined_to_slot;
         running.first_key = key.filter(|key| key.at as usize == KEYS_AT);
         let mut space = Workspace::default();
         let shard = host.core.store.shard_mut().expect("the script is queued otherwise");
@@ -362,6 +367,7 @@ impl ScriptRunner {
             has_written: false,
             has_published: false,
             has_state: holds_all && program.has_state(),
+            is_confined_to_slot: false,
             has_strayed: false,
             is_out_of_memory,
             is_in_exec: false,
@@ -416,7 +422,7 @@ impl ScriptRunner {
         }
         host.core.view.time.stamp();
         let nanos = host.core.view.time.last_stamp() - began_nanos;
-        if program.needs_all() || (rules.is_in_exec && host.core.view.node().cores > 1) {
+        if (program.needs_all() && !rules.is_confined_to_slot) || (rules.is_in_exec && host.core.view.node().cores > 1) {
             // The scripts of a slice share one hold on the shards, so only their time counts.
             host.core.counters.note_entangled(0);
             host.core.counters.exclusive_nanos += nanos;
