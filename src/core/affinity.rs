@@ -5,7 +5,6 @@
 //!
 //! While the shards are merged, a connection whose requests cannot travel in batches is *bound* to the first core for a while.
 
-use super::connection::Stall;
 use super::connections::Connections;
 use super::shared::PerCore;
 use super::view::CoreView;
@@ -53,15 +52,6 @@ impl Connections {
     #[inline]
     pub(crate) fn is_bound(&self, view: &CoreView, index: ConnectionId) -> bool {
         view.hasher().is_merged() && self[index].link.placement.is_bound(view.steady())
-    }
-
-    /// Sends a bound connection to the first core, if it can move.
-    #[inline]
-    pub(crate) fn move_if_bound(&mut self, view: &CoreView, index: ConnectionId) {
-        if view.id() != ShardId::FIRST && self.is_bound(view, index) && self[index].stall == Stall::None && self[index].may_move()
-        {
-            self.begin_move(index, ShardId::FIRST);
-        }
     }
 
     /// Sends a connection to a core that has fewer of its kind. True: it is to run its command there.

@@ -26,7 +26,7 @@ pub(crate) struct Counters {
     pub sampled_cpu_nanos: Option<u64>,
     /// Commands sent to another core, which has their keys.
     pub hops: u64,
-    /// Requests that need keys of several cores together if the shards are split, and the sum of those cores.
+    /// Requests that need keys of several cores together if the shards are split, and the sum of those cores, weighted by their cost.
     pub entangled: u64,
     pub participants: u64,
     /// The time of the work that no other runs beside then: scripts that hold all shards, and the entangled commands of a primary.

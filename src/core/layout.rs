@@ -24,6 +24,8 @@ pub(crate) struct Layout {
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Workload {
     pub commands: f64,
+    /// The batches that the commands of a turn make for split shards, at most one for each home.
+    pub visits: f64,
     /// See [`Counters::entangled`](super::counters::Counters::entangled) and the fields that follow it; `exclusive` is in seconds.
     pub entangled: f64,
     pub participants: f64,
@@ -90,6 +92,7 @@ impl Workload {
     pub(crate) fn combined(&self, other: &Workload, combine: impl Fn(f64, f64) -> f64) -> Workload {
         Workload {
             commands: combine(self.commands, other.commands),
+            visits: combine(self.visits, other.visits),
             entangled: combine(self.entangled, other.entangled),
             executing: combine(self.executing, other.executing),
             cpu: combine(self.cpu, other.cpu),

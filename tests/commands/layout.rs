@@ -13,12 +13,33 @@ fn run_all(client: &mut Client, lines: impl IntoIterator<Item = String>) -> Vec<
 }
 
 #[test]
-fn lasting_entanglement_merges_the_shards() {
-    let server = Server::kvcore(4, &["--appendonly", "yes"]);
+fn lasting_entanglement_or_light_traffic_merges_the_shards() {
+    let server = Server::kvcore(4, &["--appendonly", "yes", "--merge-shards", "auto"]);
     let mut client = server.client();
-    let line = format!("LMOVE {} {} LEFT RIGHT", key_of(1, 4, "from"), key_of(2, 4, "to"));
-    wait_until("the merge", || run_all(&mut client, vec![line.clone(); 200]).len() == 200 && server.is_merged());
-    wait_until("the split", || !server.is_merged());
+    let lmove = format!("LMOVE {} {} LEFT RIGHT", key_of(1, 4, "from"), key_of(2, 4, "to"));
+    for (line, count) in [(lmove.as_str(), 200), ("GET key", 1)] {
+        wait_until("the merge", || {
+            (0..20).all(|_| run_all(&mut client, vec![line.to_owned(); count]).len() == count) && server.is_merged()
+        });
+        wait_until("the split", || !server.is_merged());
+    }
+}
+
+#[test]
+fn a_connection_returns_to_a_first_core_that_has_time() {
+    let server = Server::kvcore(3, &["--spread-connections", "yes"]);
+    let mut clients: Vec<Client> = (0..6).map(|_| server.client()).collect();
+    let elsewhere = |client: &mut Client| {
+        let info = client.run("INFO cores").text();
+        info.lines()
+            .filter(|line| line.starts_with("core") && !line.starts_with("core0:") && !line.contains(",connections=0,"))
+            .count()
+    };
+    assert_eq!(elsewhere(&mut clients[0]), 2);
+    ok(&mut clients[0], "CONFIG SET spread-connections no");
+    wait_until("the return", || {
+        clients.iter_mut().all(|client| client.run("PING").text() == "PONG") && elsewhere(&mut clients[0]) == 0
+    });
 }
 
 #[test]
@@ -35,9 +56,9 @@ fn only_work_on_several_cores_keys_is_entangled_in_either_layout() {
     };
     for _ in 0..2 {
         let script = "EVAL return(redis.call('incr',ARGV[1])) 1 #a #n";
-        assert_eq!(entangled(&["SET #a 1", "SET %a 1", "MGET #a %a", "MSET #a 1 #b 2", script, "RENAME #a #b"]), 0);
+        assert_eq!(entangled(&["SET #a 1", "SET %a 1", "MGET #a %a", "MSET #a 1 %b 2", script, "RENAME #a #b"]), 0);
         assert_eq!(entangled(&["WATCH #a", "MULTI", "INCR #b", "EXEC"]), 0);
-        assert_eq!(entangled(&["MSET #a 1 %a 2", "RENAME #a %a", "WATCH #a", "MULTI", "INCR %b", "EXEC"]), 3);
+        assert_eq!(entangled(&["SET #a 1", "RENAME #a %a", "WATCH #a", "MULTI", "INCR %b", "EXEC"]), 2);
         assert_eq!(entangled(&["EVAL return(redis.call('decr',ARGV[1])) 1 #a %n"]), 1);
         server.switch_layout();
     }

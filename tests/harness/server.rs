@@ -169,6 +169,9 @@ impl Server {
             // With two or three cores clients go to all cores from the start, which makes more races; four or more are filled one
             // after the other.
             let mut own: Vec<&str> = Vec::new();
+            // The light traffic of a test would merge the shards, and leave the split ones untested. A file may be meant for Redis too.
+            let has_file = extra.first().is_some_and(|first| !first.starts_with("--"));
+            let layout: &[&str] = if has_file || extra.contains(&"--sentinel") { &[] } else { &super::layout::SPLIT };
             let mut command = match program {
                 Program::Redis => Command::new("redis-server"),
                 Program::Later(later) => Command::new(later.path()),
@@ -184,14 +187,14 @@ impl Server {
                     if path.file_name().is_none_or(|name| name != "redis-server") {
                         command.args(["--cores", &cores.to_string()]);
                         own.extend(TOLD_VERSION);
-                        own.extend(if is_in("KVCORE_MERGED") { &["--merge-shards", "yes"][..] } else { &[] });
+                        own.extend(if is_in("KVCORE_MERGED") { &["--merge-shards", "yes"][..] } else { layout });
                         own.extend(if is_in("KVCORE_TIERED") { EAGER_TIER } else { &[] });
                         own.extend(if matches!(cores, 2 | 3) { &["--spread-connections", "yes"][..] } else { &[] });
                     }
                     command
                 }
             };
-            let (file, options) = extra.split_at(usize::from(extra.first().is_some_and(|first| !first.starts_with("--"))));
+            let (file, options) = extra.split_at(usize::from(has_file));
             command
                 .args(file)
                 .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"])

@@ -70,7 +70,8 @@ pub(super) fn evidence(core: &Core, top_keys: Vec<[TopKeys; 2]>) -> Evidence {
         uses_per_second: (key.uses * 1000).div_ceil(top.age_ms(view.steady()).max(1000)),
         percent: percent(key.uses, top.uses()),
     });
-    let has_merged = view.hasher().is_merged() && view.config().merge_shards == MergeShards::Auto;
+    let is_entangled = view.node().layout.workload().entangled > 0.0;
+    let has_merged = view.hasher().is_merged() && view.config().merge_shards == MergeShards::Auto && is_entangled;
     let cores = &view.node().per_core;
     let timeline = view.node().diagnostics.timeline();
     Evidence {

@@ -18,7 +18,7 @@ use crate::dispatch::mesh::message::MeshRequest;
 use crate::dispatch::mesh::slice::{SLICE_NANOS_MIN, Slice, TURN_NANOS_MAX};
 use crate::dispatch::mesh::{Mesh, Sleeper};
 use crate::exchange::ConnectionId;
-use crate::observe::clock::thread_cpu_nanos;
+use crate::observe::clock::{SteadyMs, thread_cpu_nanos};
 use kvshard::ShardId;
 use std::sync::atomic::Ordering;
 
@@ -44,12 +44,16 @@ const GIVEN_MAX: usize = 1024;
 #[derive(Default)]
 pub(crate) struct Balancer {
     began: u64,
+    /// The same moment on the clock of [`Link::last_interaction_ms`](crate::core::link::Link::last_interaction_ms).
+    began_ms: SteadyMs,
     cpu_at_begin: u64,
     /// Time that the core has slept.
     pub slept: u64,
     demand: Demand,
     /// The result of the last measurement.
     is_full: bool,
+    /// The first core has time for this core's connections too.
+    is_spare: bool,
     /// Connections have come from another core, or gone to one, since the last measurement.
     is_shifting: bool,
     /// The connection of the latest input, and until when the core counts as having several clients.
@@ -60,16 +64,17 @@ pub(crate) struct Balancer {
 /// What a core's connections have sent during a measurement.
 #[derive(Clone, Copy, Default)]
 struct Demand {
+    connections: u64,
     reads: u64,
     commands: u64,
 }
 
 impl Demand {
-    /// Whether one read of each of the `busy` connections is enough work for two cores, if all reads have taken `worked_nanos`.
-    /// With less, both cores would sleep between requests, and their wakes would cost more than the second core gains.
-    fn is_crowd(self, busy: u64, worked_nanos: u64) -> bool {
-        let under_way = |total: u64| total * busy.max(1) / self.reads.max(1);
-        busy >= CROWD_CONNECTIONS_MIN
+    /// Whether one read of each connection is enough work for two cores, if all reads have taken `worked_nanos`. With less, both
+    /// cores would sleep between requests, and their wakes would cost more than the second core gains.
+    fn is_crowd(self, worked_nanos: u64) -> bool {
+        let under_way = |total: u64| total * self.connections.max(1) / self.reads.max(1);
+        self.connections >= CROWD_CONNECTIONS_MIN
             || under_way(self.commands) >= CROWD_COMMANDS_MIN
             || under_way(worked_nanos) >= CROWD_NANOS_MIN
     }
@@ -82,11 +87,26 @@ fn share_to_give(busy: usize, own: u64, other: u64) -> usize {
 }
 
 impl Balancer {
+    /// Call this before the connection notes the interaction.
     #[inline]
-    pub(crate) fn note_input(&mut self, index: ConnectionId, now: u64) {
+    pub(crate) fn note_input(&mut self, view: &CoreView, index: ConnectionId, connection: &Connection) {
         self.demand.reads += 1;
+        self.demand.connections +=
+            u64::from(connection.link.last_interaction_ms() <= self.began_ms && self.began_ms < view.steady());
         if self.last_input.replace(index) != Some(index) {
-            self.several_until = now + TURN_NANOS_MAX;
+            self.several_until = view.time.last_stamp() + TURN_NANOS_MAX;
+        }
+    }
+
+    /// Sends a connection with input to the first core, if it belongs there and can move.
+    #[inline]
+    pub(crate) fn gather(&self, view: &CoreView, connections: &mut Connections, index: ConnectionId) {
+        if view.id() != ShardId::FIRST
+            && (self.is_spare || connections.is_bound(view, index))
+            && connections[index].stall == Stall::None
+            && connections[index].may_move()
+        {
+            connections.begin_move(index, ShardId::FIRST);
         }
     }
 
@@ -121,20 +141,18 @@ impl Balancer {
         // Load is CPU time over CPU time plus sleep: time during which other threads had the CPU does not count.
         let worked = cpu - self.cpu_at_begin;
         let percent = worked * 100 / (worked + self.slept).max(1);
-        let is_full =
-            percent >= FULL_PERCENT && self.demand.is_crowd(busy_connections(view, connections, passed).count() as u64, worked);
-        *self = Balancer { is_full, is_shifting: false, ..self.anew(now, cpu) };
+        let is_full = percent >= FULL_PERCENT && self.demand.is_crowd(worked);
+        let is_spare = self.demand.reads > 0 && reserve_first_core(view, percent);
+        *self = Balancer { is_full, is_spare, is_shifting: false, ..self.anew(view, cpu) };
         view.own_state().load_percent.store(percent, Ordering::Relaxed);
         if is_full {
             self.give_connections_away(view, connections, percent, passed);
-        } else if view.id() != ShardId::FIRST && !view.config().spread_connections {
-            return_connections(view, connections, percent, passed);
         }
     }
 
     /// The state at the beginning of a measurement.
-    fn anew(&self, now: u64, cpu_nanos: u64) -> Balancer {
-        Balancer { began: now, cpu_at_begin: cpu_nanos, slept: 0, demand: Demand::default(), ..*self }
+    fn anew(&self, view: &CoreView, cpu_at_begin: u64) -> Balancer {
+        Balancer { began: view.time.nanos(), began_ms: view.steady(), cpu_at_begin, slept: 0, demand: Demand::default(), ..*self }
     }
 
     /// Gives busy connections to the core with the least to do.
@@ -157,9 +175,9 @@ impl Balancer {
     }
 
     /// Begins a short measurement of the load, unless one is under way: the time before new connections came says nothing.
-    fn restart_measurement(&mut self, time: &CoreTime) {
+    fn restart_measurement(&mut self, view: &CoreView) {
         if !self.is_shifting {
-            *self = Balancer { is_shifting: true, ..self.anew(time.nanos(), thread_cpu_nanos()) };
+            *self = Balancer { is_shifting: true, is_spare: false, ..self.anew(view, thread_cpu_nanos()) };
         }
     }
 
@@ -170,7 +188,7 @@ impl Balancer {
             connection.link.active_in = 0;
             let index = connections.add(*connection);
             cancel_move(connections, index);
-            self.restart_measurement(&view.time);
+            self.restart_measurement(view);
         }
         view.own_state().arriving.fetch_sub(1, Ordering::SeqCst) == 1
     }
@@ -194,20 +212,14 @@ impl Balancer {
     }
 }
 
-/// Gives a core's busy connections to the first core, if that has time for its load of `percent` too.
-fn return_connections(view: &CoreView, connections: &mut Connections, percent: u64, passed_nanos: u64) {
+/// Whether another core can pass its load of `percent` to the first one. If so, further cores reckon with it until that has measured again.
+fn reserve_first_core(view: &CoreView, percent: u64) -> bool {
     let first = &view.node().per_core[ShardId::FIRST];
-    if percent + first.load_percent.load(Ordering::Relaxed) >= TAKES_PERCENT || first.heartbeat.is_stuck() {
-        return;
-    }
-    let movable = movable_connections(view, connections, passed_nanos);
-    if !movable.is_empty() {
-        // Until the first core has measured again, further cores must reckon with these.
-        first.load_percent.fetch_add(percent, Ordering::Relaxed);
-    }
-    for index in movable {
-        connections.begin_move(index, ShardId::FIRST);
-    }
+    let add = |load: u64| Some(load + percent).filter(|sum| *sum < TAKES_PERCENT);
+    view.id() != ShardId::FIRST
+        && !view.config().spread_connections
+        && !first.heartbeat.is_stuck()
+        && first.load_percent.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
 }
 
 /// The connections that were used within the last `nanos`.
@@ -313,14 +325,15 @@ mod tests {
 
     #[test]
     fn a_few_clients_with_short_requests_are_no_crowd() {
-        let is_crowd =
-            |busy, commands: u64, nanos: u64| Demand { reads: 1000, commands: 1000 * commands }.is_crowd(busy, 1000 * nanos);
+        let is_crowd = |connections, commands: u64, nanos: u64| {
+            Demand { connections, reads: 1000, commands: 1000 * commands }.is_crowd(1000 * nanos)
+        };
         assert!(!is_crowd(1, 1, 5000));
         assert!(!is_crowd(8, 6, 20_000));
         assert!(is_crowd(50, 1, 3000));
         assert!(is_crowd(4, 32, 20_000), "pipelines");
         assert!(is_crowd(4, 1, 200_000), "long values");
-        assert!(Demand::default().is_crowd(0, MEASURED_NANOS), "the work comes from other cores");
+        assert!(Demand::default().is_crowd(MEASURED_NANOS), "the work comes from other cores");
     }
 
     /// Another core would not know that it waits, and the client would get no more replies.

@@ -44,11 +44,11 @@ impl Engine {
 
     /// Handles bytes received on a connection.
     pub(crate) fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
-        self.host.core.connections.move_if_bound(&self.host.core.view, index);
+        self.balancer.gather(&self.host.core.view, &mut self.host.core.connections, index);
         self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
+        self.balancer.note_input(&self.host.core.view, index, connection);
         connection.link.note_interaction(self.host.core.view.steady());
-        self.balancer.note_input(index, self.host.core.view.time.last_stamp());
         connection.link.input.count_received(bytes.len());
         self.host.core.counters.net_input_bytes += bytes.len() as u64;
         self.host.core.counters.reads_processed += 1;
@@ -197,6 +197,8 @@ impl Engine {
                 return input.len();
             };
             self.balancer.note_commands(started);
+            self.switcher
+                .note_commands(&self.host.core.view, pipeline.commands[..started].iter().filter_map(|parsed| parsed.command));
             used = pipeline.commands[..started].last().map_or(used, |parsed| parsed.end);
             let goes_on = started == pipeline.commands.len() && matches!(rest, Rest::Nothing) && parsed_to < input.len();
             let connection = &mut self.host.core.connections[index];

@@ -137,6 +137,9 @@ impl Engine {
         if key.is_none() {
             entanglement::count(&self.host.core.view, &mut self.host.core.counters, (command, args), &connection.client, uses);
         }
+        if let Some(call) = call.as_ref().ok().filter(|_| !self.is_last_input) {
+            entanglement::count_followed_script(&self.host.core.view, &mut self.host.core.counters, call, args);
+        }
         if self.host.core.view.conditions().monitored {
             publish::show_to_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
         }

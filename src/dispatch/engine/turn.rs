@@ -19,6 +19,7 @@ impl Engine {
     pub(crate) fn turn(&mut self) -> bool {
         let host = &mut self.host;
         host.core.counters.turns += 1;
+        self.switcher.begin_turn();
         host.core.requests.is_turn_due = false;
         host.slice.set_replicated(host.core.view.node().replication.has_online_replicas());
         host.begin_slice();
@@ -218,7 +219,7 @@ impl Engine {
         limits::evict_clients(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         client_budget::evict_stuck(&self.host.core.view, &mut self.host.core.connections, &mut self.host.core.counters);
         self.balancer.balance(&self.host.core.view, &mut self.host.core.connections);
-        self.switcher.measure(&self.host.core.view, &self.host.core.counters, &self.balancer);
+        self.switcher.measure(&self.host.core, &self.balancer);
         self.txns.free_stream_of_segments(&self.host.core.view);
         if self.host.core.view.id() == ShardId::FIRST {
             saves::check_appending(&self.host.core.view, &mut self.host.core.requests, &mut self.host.mesh, &mut self.txns);

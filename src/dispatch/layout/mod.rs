@@ -1,4 +1,4 @@
-//! Merges the shards into the first core's while work entangles them, and splits them again. `docs/design/layout.md` has the model.
+//! Merges the shards into the first core's while work is light or entangles them, and splits them again. `docs/design/layout.md` has the model.
 //!
 //! Every core measures its work. The first one asks the [`policy`], and leads the way to a [`switch`]:
 //!
@@ -18,6 +18,7 @@ use super::mesh::Mesh;
 use crate::core::Core;
 use crate::core::counters::Counters;
 use crate::core::layout::Workload;
+use crate::core::registry::{Plan, Registered};
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::dispatch::outlook::{Outlook, SHORT_SLEEP};
@@ -45,6 +46,9 @@ pub(crate) struct Switcher {
     measured_nanos: u64,
     /// For how long it has slept since.
     slept_nanos: u64,
+    /// See [`Workload::visits`]; in all, and in this turn.
+    visits: u64,
+    turn_visits: usize,
     policy: Policy,
     /// What the policy has chosen.
     prefers_merged: bool,
@@ -56,13 +60,14 @@ pub(crate) struct Switcher {
 
 impl Switcher {
     /// Publishes this core's work and, on the first core, consults the policy. Call this several times a second.
-    pub(crate) fn measure(&mut self, view: &CoreView, counters: &Counters, balancer: &Balancer) {
+    pub(crate) fn measure(&mut self, core: &Core, balancer: &Balancer) {
+        let view = &core.view;
         let passed = view.time.last_stamp().saturating_sub(self.measured_nanos);
         if view.node().cores == 1 || passed < MEASURED_NANOS {
             return;
         }
         self.measured_nanos = view.time.last_stamp();
-        let before = std::mem::replace(&mut self.totals, totals(counters));
+        let before = std::mem::replace(&mut self.totals, totals(&core.counters, self.visits));
         let rates = self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64);
         // The clock of a command runs on while other threads have the CPU.
         let awake = 1.0 - std::mem::take(&mut self.slept_nanos) as f64 / passed as f64;
@@ -79,8 +84,21 @@ impl Switcher {
                 workload: view.node().layout.workload(),
                 cpus: view.node().layout.cpus(),
                 is_first_full: balancer.is_full(),
+                tracked_keys: core.store.shard().map_or(0, |shard| shard.tracking.keys()) * usize::from(view.hasher().shards()),
             });
         }
+    }
+
+    #[inline]
+    pub(crate) fn begin_turn(&mut self) {
+        self.visits += std::mem::take(&mut self.turn_visits) as u64;
+    }
+
+    /// Counts the shards that the commands of a read would visit, if each had another home than the turn's earlier ones.
+    #[inline]
+    pub(crate) fn note_commands(&mut self, view: &CoreView, commands: impl Iterator<Item = &'static Registered>) {
+        let unvisited = usize::from(view.hasher().homes()) - self.turn_visits;
+        self.turn_visits += commands.filter(|command| command.plan != Plan::Node).take(unvisited).count();
     }
 
     #[inline]
@@ -169,8 +187,9 @@ fn is_possible(view: &CoreView, store: &Store) -> bool {
     node.cores > 1 && !view.config().core_ports && is_serving && !is_copying && !is_held_up
 }
 
-fn totals(counters: &Counters) -> Workload {
+fn totals(counters: &Counters, visits: u64) -> Workload {
     Workload {
+        visits: visits as f64,
         commands: counters.commands_processed as f64,
         entangled: counters.entangled as f64,
         participants: counters.participants as f64,

@@ -9,20 +9,24 @@ use crate::core::layout::Workload;
 /// Measurements in a row that have to give a reason for a merge or for relieving the first core, and (`CAUSE_ENDED`) for another split.
 const LASTING: usize = 3;
 const CAUSE_ENDED: usize = 10;
-/// Fewer entangled requests in a second are no reason to merge.
-const ENTANGLED_RATE_MIN: f64 = 100.0;
+/// Fewer entangled requests and visits in a second are no reason to merge.
+const RATE_MIN: f64 = 100.0;
 /// What a command takes besides its execution: parsing, the reply, the log.
 const COMMAND_SECONDS: f64 = 0.3e-6;
 /// What each core of an entangled request adds to it.
 const PARTICIPANT_SECONDS: f64 = 1.5e-6;
+/// What a batch for another shard takes, however few its commands are.
+const VISIT_SECONDS: f64 = 3e-6;
 /// For how long work that holds all shards keeps the cores from other work, relative to its own time.
 const EXCLUSIVE_FACTOR: f64 = 1.5;
 /// The part of a split core's time that is left beside the exchange of ordinary commands.
 const EFFICIENCY: f64 = 0.6;
 /// The overhead of split shards, relative to the work, from which they are merged. They stay so down to half of it.
 const OVERHEAD_MIN: f64 = 0.5;
-/// One core can carry what keeps fewer CPUs busy than this, with room to spare.
-const CARRIED_CPUS_MAX: f64 = 0.6;
+/// One core can carry what keeps fewer CPUs busy than this with the overhead, unless the first core is full already.
+const CARRIED_CPUS_MAX: f64 = 1.2;
+/// A switch moves the keys that clients track one by one, while all clients wait.
+const TRACKED_KEYS_MAX: usize = 50_000;
 /// The gain that a split has to promise a full first core.
 const SPEED_UP_MIN: f64 = 1.2;
 
@@ -35,6 +39,7 @@ pub(crate) struct Measurement {
     /// How many cores can have a CPU at once.
     pub cpus: usize,
     pub is_first_full: bool,
+    pub tracked_keys: usize,
 }
 
 #[derive(Default)]
@@ -60,20 +65,24 @@ impl Measurement {
     /// For how many measurements the reason for a switch has to last. `None`: there is none.
     fn lasting_for_switch(&self) -> Option<usize> {
         if !self.is_merged {
-            let is_carried = self.workload.cpu < CARRIED_CPUS_MAX || self.speed_up_of_split() < 1.0;
-            (self.is_entangled(1.0) && is_carried).then_some(LASTING)
-        } else if self.is_first_full && self.speed_up_of_split() >= SPEED_UP_MIN {
+            let is_carried = (self.workload.cpu < CARRIED_CPUS_MAX && !self.is_first_full) || self.speed_up_of_split() < 1.0;
+            (self.has_overhead(1.0) && is_carried && self.tracked_keys <= TRACKED_KEYS_MAX).then_some(LASTING)
+        } else if self.is_first_full && (self.speed_up_of_split() >= SPEED_UP_MIN || !self.has_overhead(0.5)) {
             Some(LASTING)
         } else {
-            (!self.is_entangled(0.5)).then_some(CAUSE_ENDED)
+            (!self.has_overhead(0.5)).then_some(CAUSE_ENDED)
         }
     }
 
-    /// `part`: of the thresholds.
-    fn is_entangled(&self, part: f64) -> bool {
-        let Workload { entangled, participants, exclusive, .. } = self.workload;
-        entangled >= part * ENTANGLED_RATE_MIN
-            && participants * PARTICIPANT_SECONDS + exclusive >= part * OVERHEAD_MIN * self.work_seconds()
+    /// Whether split shards add much to the work. `part`: of the thresholds.
+    fn has_overhead(&self, part: f64) -> bool {
+        let Workload { entangled, visits, exclusive, .. } = self.workload;
+        entangled + visits >= part * RATE_MIN && self.overhead_seconds() + exclusive >= part * OVERHEAD_MIN * self.work_seconds()
+    }
+
+    /// What split shards add to the work, apart from scripts that hold them all.
+    fn overhead_seconds(&self) -> f64 {
+        self.workload.participants * PARTICIPANT_SECONDS + self.workload.visits * VISIT_SECONDS
     }
 
     /// What the commands would take on one core.
@@ -83,8 +92,8 @@ impl Measurement {
 
     /// How many times as many commands split shards could run.
     fn speed_up_of_split(&self) -> f64 {
-        let Workload { participants, exclusive, .. } = self.workload;
-        let shared = (self.work_seconds() - exclusive).max(0.0) + participants * PARTICIPANT_SECONDS;
+        let exclusive = self.workload.exclusive;
+        let shared = (self.work_seconds() - exclusive).max(0.0) + self.overhead_seconds();
         self.work_seconds() / (EXCLUSIVE_FACTOR * exclusive + shared / (EFFICIENCY * self.cpus as f64))
     }
 }
@@ -93,9 +102,17 @@ impl Measurement {
 mod tests {
     use super::*;
 
-    /// One request of each kind.
-    const GET: Workload =
-        Workload { commands: 1.0, executing: 0.1e-6, entangled: 0.0, participants: 0.0, exclusive: 0.0, cpu: 0.5e-6 };
+    /// One request of each kind; all but `LONE_GET` are in long pipelines.
+    const GET: Workload = Workload {
+        commands: 1.0,
+        visits: 0.0,
+        executing: 0.1e-6,
+        entangled: 0.0,
+        participants: 0.0,
+        exclusive: 0.0,
+        cpu: 0.5e-6,
+    };
+    const LONE_GET: Workload = Workload { visits: 1.0, cpu: 10e-6, ..GET };
     const LMOVE: Workload = Workload { executing: 0.3e-6, entangled: 1.0, participants: 2.0, cpu: 3e-6, ..GET };
     const JOB: Workload = Workload { commands: 5.0, executing: 6e-6, exclusive: 6e-6, participants: 0.0, cpu: 12e-6, ..LMOVE };
     const LONG_STORE: Workload = Workload { executing: 200e-6, cpu: 210e-6, ..LMOVE };
@@ -114,6 +131,7 @@ mod tests {
                 workload: mix.iter().fold(Workload::default(), add),
                 cpus,
                 is_first_full: false,
+                tracked_keys: 0,
             };
             now.is_first_full = now.work_seconds() >= 0.9;
             switches.extend(policy.wants_switch(&now).then_some(tenth));
@@ -126,6 +144,28 @@ mod tests {
         for mix in [(GET, 1e3), (GET, 1e7), (LMOVE, 50.0), (LONG_STORE, 1e3)] {
             assert_eq!(switches(8, &[(&[mix], 600)]), [0; 0]);
         }
+    }
+
+    #[test]
+    fn light_traffic_is_merged_until_a_load_fills_the_first_core() {
+        assert_eq!(switches(8, &[(&[(LONE_GET, 50.0)], 600)]), [0; 0]);
+        assert_eq!(switches(8, &[(&[(LONE_GET, 1e4)], 600)]), [3]);
+        for cpus in [2, 8] {
+            assert_eq!(switches(cpus, &[(&[(LONE_GET, 1e4)], 20), (&[(LONE_GET, 1e4), (GET, 2.3e6)], 600)]), [3, 23]);
+        }
+    }
+
+    #[test]
+    fn light_traffic_leaves_long_commands_their_cores() {
+        let query = Workload { executing: 5e-3, cpu: 5e-3, ..LONE_GET };
+        assert_eq!(switches(8, &[(&[(LONE_GET, 1e3), (query, 10.0)], 600)]), [0; 0]);
+    }
+
+    #[test]
+    fn many_tracked_keys_prevent_a_merge() {
+        let workload = LONE_GET.combined(&LONE_GET, |one, _| one * 1e4);
+        let now = |tracked_keys| Measurement { is_merged: false, workload, cpus: 8, is_first_full: false, tracked_keys };
+        assert_eq!([TRACKED_KEYS_MAX, TRACKED_KEYS_MAX + 1].map(|keys| now(keys).lasting_for_switch()), [Some(LASTING), None]);
     }
 
     #[test]
