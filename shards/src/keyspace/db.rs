@@ -4,7 +4,7 @@
 //! clock is in one place. A lookup reads one place of the table and one entry.
 
 use super::KeyName;
-use super::entry::{Entry, OwnedEntry, VOLATILE};
+use super::entry::{Entry, OwnedEntry};
 use super::form::NewerForm;
 pub use super::hasher::{Key, KeyHasher};
 use super::long_record::{CutForm, Outlet};
@@ -50,8 +50,6 @@ struct Census {
 /// What a database knows of its entries beside the table.
 #[derive(Default)]
 struct Listing {
-    /// Number of entries with an expiry.
-    volatile: usize,
     /// Hashes with expiring fields and sets with expiring members, ordered by their earliest such expiry.
     timed: BTreeSet<Listed>,
     /// The places of the sets among them.
@@ -204,7 +202,7 @@ impl Db {
 
     /// Keys with an expiry.
     pub fn volatile(&self) -> usize {
-        self.listings.iter().map(|listing| listing.volatile).sum()
+        self.table.words().flagged()
     }
 
     /// Number of hashes with expiring fields and of sets with expiring members.
@@ -348,9 +346,6 @@ impl Db {
     pub fn put(&mut self, key: &Key<'_>, mut new: OwnedEntry) -> Option<OwnedEntry> {
         debug_assert_eq!(new.key(), key.bytes);
         new.entry().set_mark(self.cut.mark);
-        if new.entry().has_expiry() {
-            self.listing(key).volatile += 1;
-        }
         let (listed_ms, has_producers) = (new.list_fields(), new.entry().has_producers());
         let may_need_version_14 = new.entry().may_need_version_14();
         let extension_type = new.entry().extension_type();
@@ -388,9 +383,6 @@ impl Db {
 
     fn has_left(&mut self, key: &Key<'_>, old: Entry<'_>) {
         self.cut.before_change(old);
-        if old.has_expiry() {
-            self.listing(key).volatile -= 1;
-        }
         if let Some(at_ms) = old.listed_ms() {
             self.unlist_timed(at_ms, key);
         }
@@ -623,9 +615,16 @@ impl Db {
         self.table.scan_below(Cursor { position: cursor.position | first, ..cursor }, want, last, visit)
     }
 
-    /// As [`Db::scan`], but visits only entries with an expiry. The memory of other entries is not read.
-    pub(crate) fn scan_volatile<'a>(&'a self, cursor: Cursor, want: usize, visit: &mut dyn FnMut(Entry<'a>)) -> Option<Cursor> {
-        self.table.scan_flagged(cursor, want, VOLATILE, visit)
+    /// Visits the next `count` entries with an expiry; see [`Table::visit_flagged`].
+    pub(super) fn visit_volatile<'a>(&'a self, cursor: Cursor, count: usize, visit: &mut dyn FnMut(Entry<'a>)) -> Cursor {
+        self.table.visit_flagged(cursor, count, visit)
+    }
+
+    /// Visits `count` neighbours among the entries with an expiry, from a random one on.
+    pub(super) fn sample_volatile(&self, random: &mut Random, count: usize, visit: &mut dyn FnMut(Entry<'_>)) {
+        if let Some(cursor) = self.table.words().random_flagged(random) {
+            self.table.visit_flagged(cursor, count, visit);
+        }
     }
 
     /// Adds the number of keys in each of `slots` to its count. All slots must belong to this shard, as slots of other shards map
@@ -761,10 +760,8 @@ impl Db {
     pub fn check_invariants(&self) {
         self.table.check_invariants(&|entry| self.hasher.key(entry.key()).place.position);
         let volatile = self.table.iter().filter(|entry| entry.has_expiry()).count();
-        let (mut flagged, mut next) = (0, Some(Cursor::START));
-        while let Some(cursor) = next {
-            next = self.scan_volatile(cursor, usize::MAX, &mut |entry| flagged += usize::from(entry.has_expiry()));
-        }
+        let mut flagged = 0;
+        self.visit_volatile(Cursor::START, usize::MAX, &mut |entry| flagged += usize::from(entry.has_expiry()));
         assert_eq!((volatile, flagged), (self.volatile(), self.volatile()));
         let listed = |entry: Entry<'_>| {
             assert!(entry.timed().is_none_or(|timed| timed.listed_ms() == timed.next()));

@@ -121,7 +121,7 @@ impl Shape {
 }
 
 /// The bit in a table's word that says that the entry has an expiry.
-pub const VOLATILE: u64 = 1;
+const VOLATILE: u64 = table::FLAG;
 /// The bit that says that the entry's value may have further allocations.
 pub const OWNS_BLOCKS: u64 = 4;
 

@@ -18,7 +18,6 @@ use super::{Db, IsLocked, Key, Value, access};
 use crate::random::Random;
 use crate::settings::{EvictionPolicy, NotifyFlags, Removal, Settings};
 use crate::shard::{Shard, deletion};
-use crate::table::Cursor;
 use kvheap::Account;
 
 /// Added to LRU scores to keep them positive: more than any time in seconds since 1970.
@@ -27,10 +26,6 @@ const LRU_BASE: u64 = 1 << 40;
 const RANDOM_SCORE: u64 = 1;
 /// Keys of a sample whose entries are fetched at once.
 const DRAWN_TOGETHER: usize = 16;
-/// Words of the table that one step of a search for keys with an expiry passes.
-const WALK_WORDS: usize = 32;
-/// A search for keys with an expiry ends after this many words if it has found any.
-const WALK_WORDS_MAX: usize = 4096;
 
 /// The score of a shard that has keys to evict but no candidates yet: better than that of any key.
 pub const NOT_LOOKED: u64 = u64::MAX;
@@ -178,15 +173,13 @@ fn score(settings: &Settings, entry: Entry<'_>, now: i64) -> u64 {
 }
 
 /// Visits about `wanted` random keys of a database that the policy may evict; at least one if there is any. Where only keys with
-/// an expiry may be evicted, the search goes from one random place of the table onwards: passing other keys costs almost nothing,
-/// and neighbours in the table are as good as random, as it is in the order of hashes.
+/// an expiry may be evicted, they are neighbours in the table. These are as good as random, as it is in the order of hashes.
 fn sample(db: &Db, random: &mut Random, policy: EvictionPolicy, wanted: usize, visit: &mut dyn FnMut(Entry<'_>)) {
     if db.is_empty() {
         return;
     }
     if policy.volatile_only() {
-        let Some(place) = db.random(random).map(|entry| db.hasher().key(entry.key()).place) else { return };
-        return walk_volatile(db, Cursor { position: place.position, order: place.order, depth: 0 }, wanted, visit);
+        return db.sample_volatile(random, wanted, visit);
     }
     // The entries are drawn first and read together, so that their cache misses overlap.
     let mut drawn = [None; DRAWN_TOGETHER];
@@ -195,26 +188,6 @@ fn sample(db: &Db, random: &mut Random, policy: EvictionPolicy, wanted: usize, v
         drawn.fill_with(|| db.random(random));
         std::hint::black_box(drawn.iter().flatten().fold(0, |sum, entry| sum ^ entry.access()));
         drawn.iter().flatten().for_each(|entry| visit(*entry));
-    }
-}
-
-/// Visits keys with an expiry from `start` on, and from the table's beginning after its end. Stops after `wanted` keys, after
-/// [`WALK_WORDS_MAX`] words with at least one key, or when all keys have been passed.
-fn walk_volatile(db: &Db, start: Cursor, wanted: usize, visit: &mut dyn FnMut(Entry<'_>)) {
-    if db.volatile() == 0 {
-        return;
-    }
-    let (mut cursor, mut found, mut rounds, mut words) = (start, 0, 0, 0);
-    while found < wanted && rounds < 2 && (found == 0 || words < WALK_WORDS_MAX) {
-        words += WALK_WORDS;
-        let next = db.scan_volatile(cursor, WALK_WORDS, &mut |entry| {
-            if found < wanted {
-                visit(entry);
-            }
-            found += 1;
-        });
-        rounds += usize::from(next.is_none());
-        cursor = next.unwrap_or(Cursor::START);
     }
 }
 

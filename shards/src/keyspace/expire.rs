@@ -7,8 +7,7 @@
 //! sampling the cursor reaches every key.
 //!
 //! Work is limited by a number of entries, not by time: the caller repeats the cycle as long as it reports more work and the
-//! caller's time slice lasts. Examining a key with an expiry reads its entry. Keys without one are recognized by a bit in the
-//! table and cost much less.
+//! caller's time slice lasts. The table leads from one key with an expiry to the next, so other keys cost nothing.
 //!
 //! The cycle skips keys that the caller reports as locked: an operation that is about to overwrite them already has its position
 //! in the log and the replication stream, so a deletion would be ordered after it.
@@ -21,7 +20,6 @@
 use super::IsLocked;
 use crate::settings::Replica;
 use crate::shard::Shard;
-use crate::table::Cursor;
 use kvheap::Account;
 
 /// The limit of one call.
@@ -49,11 +47,9 @@ pub struct CycleReport {
 
 const EFFORT_MAX: u32 = 10;
 /// Keys with an expiry that a step examines at effort 1.
-const STEP_LOOKS: usize = 32;
-/// Passing this many words of the table counts as examining one key.
-const WORDS_PER_LOOK: usize = 32;
-/// Words of the table in one scan: several chunks, so that the cost of starting a scan matters little.
-const SCAN_WORDS: usize = 64;
+const STEP_LOOKS: usize = 64;
+/// Passing this many of a primary's keys counts as examining one key.
+const PASSED_PER_LOOK: usize = 32;
 
 /// Weight of one step in the running estimate of the share of expired keys.
 const STEP_WEIGHT: f64 = 0.125;
@@ -67,14 +63,15 @@ fn tolerated_share(effort: u32) -> f64 {
 #[derive(Default)]
 struct ExpirySample {
     looked_at: usize,
-    words: usize,
+    /// On a replica: the keys that its primary will delete.
+    passed: usize,
     expired: usize,
     ttl_sum_ms: i64,
 }
 
 impl ExpirySample {
     fn cost(&self) -> usize {
-        self.looked_at + self.words / WORDS_PER_LOOK
+        self.looked_at + self.passed / PASSED_PER_LOOK
     }
 }
 
@@ -87,7 +84,7 @@ impl Shard {
             return report;
         }
         let effort = self.settings.active_expire_effort.clamp(1, EFFORT_MAX);
-        let wanted = STEP_LOOKS + STEP_LOOKS / 4 * (effort as usize - 1);
+        let wanted = STEP_LOOKS + STEP_LOOKS / 8 * (effort as usize - 1);
         let fields = self.expire_fields_cycle(now, budget.looks / 2, is_locked);
         report.more = fields >= budget.looks / 2;
         let mut left = budget.looks - fields.min(budget.looks / 2);
@@ -113,16 +110,18 @@ impl Shard {
         report
     }
 
-    /// Examines `wanted` keys with an expiry from the database's cursor on, or passes as many words of the table as cost the
+    /// Examines `wanted` keys with an expiry from the database's cursor on, or passes as many of a primary's keys as cost the
     /// same, and removes the expired keys.
     fn expire_step(&mut self, db: usize, now: i64, wanted: usize, is_locked: IsLocked<'_>) -> ExpirySample {
         let mut step = ExpirySample::default();
         let only_own = self.settings.replica != Replica::No;
         // The names of the expired keys, one after another, and the position in `names` where each ends.
         let (mut names, mut ends) = (Vec::new(), Vec::new());
-        while step.cost() < wanted && self.dbs[db].volatile() > 0 {
-            let next = self.dbs[db].scan_volatile(self.dbs[db].expire_cursor, SCAN_WORDS, &mut |entry| {
+        while step.cost() < wanted && step.looked_at + step.passed < self.dbs[db].volatile() {
+            let count = (wanted - step.cost()).min(self.dbs[db].volatile() - step.looked_at - step.passed);
+            self.dbs[db].expire_cursor = self.dbs[db].visit_volatile(self.dbs[db].expire_cursor, count, &mut |entry| {
                 if only_own && !entry.expires_here() {
+                    step.passed += 1;
                     return;
                 }
                 step.looked_at += 1;
@@ -137,18 +136,12 @@ impl Shard {
                     None => debug_assert!(false, "a volatile entry has an expiry"),
                 }
             });
-            step.words += SCAN_WORDS;
-            step.expired += ends.len();
-            let mut start = 0;
-            for end in ends.drain(..) {
-                self.expire(db, &self.hasher.key(&names[start..end]));
-                start = end;
-            }
-            names.clear();
-            self.dbs[db].expire_cursor = next.unwrap_or(Cursor::START);
-            if next.is_none() {
-                break;
-            }
+        }
+        step.expired = ends.len();
+        let mut start = 0;
+        for end in ends {
+            self.expire(db, &self.hasher.key(&names[start..end]));
+            start = end;
         }
         step
     }
@@ -160,8 +153,7 @@ impl Shard {
             let average = &mut self.dbs[db].avg_ttl_ms;
             *average = if *average == 0 { ttl_ms } else { *average / 50 * 49 + ttl_ms / 50 };
         }
-        // A step that met no key with an expiry counts as a share of 0: where such keys are rare, searching for them gains
-        // little.
+        // A replica's step that met none of its own keys counts as a share of 0: where these are rare, a search gains little.
         let share = step.expired as f64 / step.looked_at.max(1) as f64;
         let estimate = &mut self.dbs[db].stale_share;
         *estimate = share * STEP_WEIGHT + *estimate * (1.0 - STEP_WEIGHT);
@@ -217,22 +209,21 @@ mod tests {
             add(&mut shard, 0, &format!("k{i}"), Some(5));
         }
         let report = shard.expire_cycle(6, CycleBudget { looks: 300 }, &unlocked);
-        assert!(report.more && report.looked_at <= 300 + 2 * SCAN_WORDS, "{report:?}");
+        assert!(report.more && report.looked_at <= 300, "{report:?}");
         assert_eq!(shard.stats.expired_time_cap_reached, 1);
     }
 
+    /// Regression: the cycle walked the keys without an expiry too, and beside a million of them came 20 s late.
     #[test]
-    fn a_few_volatile_keys_among_many_are_found() {
+    fn a_few_volatile_keys_among_many_are_found_by_one_call() {
         let mut shard = shard(1);
         for i in 0..50_000 {
-            add(&mut shard, 0, &format!("k{i}"), (i % 5000 == 0).then_some(5));
+            add(&mut shard, 0, &format!("k{i}"), (i % 5000 == 0).then_some(5 + i / 5000));
         }
-        let calls = (0..200).find(|_| {
-            shard.expire_cycle(6, CycleBudget::of_effort(1), &unlocked);
-            shard.dbs[0].volatile() == 0
-        });
-        assert!(calls.is_some());
-        assert_eq!(shard.dbs[0].len(), 49_990);
+        for now in 6..16 {
+            assert_eq!(shard.expire_cycle(now, CycleBudget::of_effort(1), &unlocked).expired, 1);
+        }
+        assert_eq!((shard.dbs[0].len(), shard.dbs[0].volatile()), (49_990, 0));
     }
 
     /// A stream of keys that live for ten seconds and are never read: at ten cycles a second few dead ones may be there.

@@ -7,6 +7,9 @@
 //! byte 16 … 127  14 words
 //! ```
 
+use super::FLAG;
+use crate::random::Random;
+
 /// Words in a chunk.
 pub(crate) const SLOTS: usize = 14;
 const OVERFLOW: usize = 14;
@@ -22,15 +25,35 @@ pub(crate) struct Chunk {
 
 const _: () = assert!(size_of::<Chunk>() == 128);
 
-/// Positions in a chunk, as a bit mask.
-#[derive(Clone, Copy)]
-pub(crate) struct Matches(u32);
+/// Positions in a chunk, or chunks of a page, as a bit mask.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Matches(u64);
 
 impl Matches {
     pub(crate) const NONE: Matches = Matches(0);
 
     pub(crate) fn insert(&mut self, at: usize) {
         self.0 |= 1 << at;
+    }
+
+    #[inline]
+    pub(crate) fn insert_if(&mut self, at: usize, is_wanted: bool) {
+        self.0 |= u64::from(is_wanted) << at;
+    }
+
+    pub(crate) fn set(&mut self, at: usize, is_wanted: bool) {
+        self.0 &= !(1 << at);
+        self.insert_if(at, is_wanted);
+    }
+
+    /// Those from `first` on.
+    pub(crate) fn starting_at(self, first: usize) -> Matches {
+        Matches(self.0 & u64::MAX.unbounded_shl(first as u32))
+    }
+
+    /// A random one.
+    pub(crate) fn draw(mut self, random: &mut Random) -> Option<usize> {
+        self.nth(random.below(self.0.count_ones().into()) as usize)
     }
 }
 
@@ -53,12 +76,18 @@ impl Chunk {
     /// The positions whose tag is `tag`.
     #[inline]
     pub(crate) fn matching(&self, tag: u8) -> Matches {
-        Matches(equal_bytes(&self.tags, tag) & ((1 << SLOTS) - 1))
+        Matches((equal_bytes(&self.tags, tag) & ((1 << SLOTS) - 1)).into())
     }
 
     #[inline]
     pub(crate) fn occupied(&self) -> Matches {
-        Matches(!equal_bytes(&self.tags, 0) & ((1 << SLOTS) - 1))
+        Matches((!equal_bytes(&self.tags, 0) & ((1 << SLOTS) - 1)).into())
+    }
+
+    /// The positions whose words have the bit [`FLAG`]. An empty position's word is 0.
+    #[inline]
+    pub(crate) fn flagged(&self) -> Matches {
+        Matches(self.words.iter().rfold(0, |mask, word| mask << 1 | word & FLAG))
     }
 
     pub(crate) fn first_empty(&self) -> Option<usize> {
@@ -146,7 +175,7 @@ mod tests {
 
     #[test]
     fn vector_and_portable_agree() {
-        let mut seed = crate::random::Random::new(7);
+        let mut seed = Random::new(7);
         for _ in 0..miri::size(1000, 10) {
             let mut bytes = [0u8; 16];
             bytes.iter_mut().for_each(|b| *b = seed.below(4) as u8);

@@ -21,6 +21,7 @@
 
 mod chunk;
 mod cursor;
+mod flagged;
 mod join;
 mod merge;
 mod page;
@@ -29,6 +30,8 @@ mod pointers;
 use crate::defrag::Mover;
 pub use cursor::Cursor;
 use cursor::last_position;
+use flagged::Counts;
+pub use flagged::FLAG;
 use page::Page;
 pub use page::{PAGE_MAX, prefetch, prefetch_to_write};
 pub use pointers::{Pointer, PointerTable};
@@ -93,6 +96,7 @@ pub struct Table {
     len: usize,
     /// What [`Table::random`] needs of pages that have become tables of their own. `None`: there are none.
     inner: Option<Box<Inner>>,
+    counts: Counts,
 }
 
 /// The pages that have become tables of their own, for drawing elements at random.
@@ -150,13 +154,24 @@ impl Table {
         });
         let pages: Vec<Node> = pages.collect();
         let chunks = pages[0].page.chunks() << depth;
-        Table { directory: (0..1 << depth).collect(), pages, depth, base: 0, deepest: 1 << depth, chunks, len: 0, inner: None }
+        let directory = (0..1 << depth).collect();
+        Table { directory, pages, depth, base: 0, deepest: 1 << depth, chunks, len: 0, inner: None, counts: Counts::default() }
     }
 
     /// A table that ignores the top `base` bits of positions.
     fn with_base(base: u8) -> Self {
         let root = Node { page: Page::default(), depth: 0, prefix: 0, nested: None };
-        Table { directory: vec![0], pages: vec![root], depth: 0, base, deepest: 1, chunks: 0, len: 0, inner: None }
+        Table {
+            directory: vec![0],
+            pages: vec![root],
+            depth: 0,
+            base,
+            deepest: 1,
+            chunks: 0,
+            len: 0,
+            inner: None,
+            counts: Counts::default(),
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -169,7 +184,7 @@ impl Table {
 
     /// Heap bytes of the table itself, without the elements.
     pub fn bytes(&self) -> usize {
-        let own = self.directory.capacity() * 4 + self.pages.capacity() * size_of::<Node>();
+        let own = self.directory.capacity() * 4 + self.pages.capacity() * size_of::<Node>() + self.counts.bytes();
         let inner =
             self.inner.iter().flat_map(|inner| &inner.pages).filter_map(|&page| self.pages.get(page as usize)?.nested.as_ref());
         own + self.chunks as usize * size_of::<chunk::Chunk>()
@@ -225,8 +240,12 @@ impl Table {
     /// Replaces the payload for which `is` holds by `payload`, and returns the old one. `None`, and nothing is changed, when
     /// there is none.
     pub fn replace(&mut self, place: Place, is: impl FnMut(u64) -> bool, payload: u64) -> Option<u64> {
-        let word = self.word_mut(place, is)?;
-        Some(std::mem::replace(word, *word & !PAYLOAD | payload) & PAYLOAD)
+        let page = &mut self.node_mut(place).page;
+        let old = page.replace(page.find(place, is)?, payload);
+        if (old ^ payload) & FLAG != 0 {
+            self.recount(place.position, if old & FLAG == 0 { 1 } else { -1 });
+        }
+        Some(old)
     }
 
     /// Adds an element that is not there yet. `position_of` must return the position of any stored payload; a split of a page
@@ -241,6 +260,7 @@ impl Table {
                 self.len += 1;
                 let inner = self.inner.get_or_insert_default();
                 (inner.len, inner.most) = (inner.len + 1, inner.most.max(nested.len));
+                self.counts.add(node, payload, 1);
                 return;
             }
             if !node.page.is_full() {
@@ -248,10 +268,11 @@ impl Table {
                 node.page.insert(place, payload);
                 self.chunks += node.page.chunks();
                 self.len += 1;
+                self.counts.add(node, payload, 1);
                 return;
             }
             if node.depth == DEPTH_MAX {
-                let mut nested = Table::with_base(self.base + DEPTH_MAX);
+                let mut nested = Table { counts: self.counts.of_one(&node.page), ..Table::with_base(self.base + DEPTH_MAX) };
                 (nested.len, nested.chunks) = (node.page.len(), node.page.chunks());
                 self.chunks -= nested.chunks;
                 nested.pages[0].page = std::mem::take(&mut node.page);
@@ -285,6 +306,7 @@ impl Table {
             }),
         }?;
         self.len -= 1;
+        self.counts.add(node, payload, -1);
         self.shrink(index, place.position);
         Some(payload)
     }
@@ -294,6 +316,7 @@ impl Table {
         if depth == self.depth {
             self.directory = self.directory.iter().flat_map(|&page| [page, page]).collect();
             (self.depth, self.deepest) = (self.depth + 1, 0);
+            self.counts.resize(self.depth);
         }
         let bit = 63 - u32::from(self.base + depth);
         let (low, high) = self.pages[index].page.split(|payload| position_of(payload) >> bit & 1 == 1);
@@ -301,6 +324,7 @@ impl Table {
         let prefix = self.pages[index].prefix;
         self.pages[index] = Node { page: low, depth: depth + 1, prefix, nested: None };
         self.pages.push(Node { page: high, depth: depth + 1, prefix: prefix | 1 << (DEPTH_MAX - depth - 1), nested: None });
+        self.counts.split(&self.pages[index]);
         self.deepest += if depth + 1 == self.depth { 2 } else { 0 };
         self.point_to(self.pages.len() - 1);
     }
@@ -331,6 +355,7 @@ impl Table {
         if position << self.base == 0 {
             mover.vec(&mut self.directory);
             mover.vec(&mut self.pages);
+            self.counts.defragment(mover);
         }
         let index = self.index_of(position);
         match &mut self.pages[index] {
@@ -491,6 +516,7 @@ impl Table {
     /// afterwards it must not be used otherwise. Returns whether the table is empty now. If `take` panics, the elements that it
     /// has not received stay in the table.
     pub fn drain_some(&mut self, budget: usize, take: &mut dyn FnMut(u64)) -> bool {
+        self.counts = self.counts.of_one(&Page::default());
         let (mut taken, len) = (0, &mut self.len);
         while let Some(node) = self.pages.last_mut() {
             if taken >= budget {
@@ -510,7 +536,7 @@ impl Table {
                 self.pages.pop();
             }
         }
-        *self = Table::with_base(self.base);
+        *self = Table { counts: std::mem::take(&mut self.counts), ..Table::with_base(self.base) };
         true
     }
 
@@ -537,6 +563,7 @@ impl Table {
         assert_eq!((len, self.chunks), (self.len, self.pages.iter().map(|node| node.page.chunks()).sum()));
         let tables = self.pages.iter().filter_map(|node| node.nested.as_ref());
         assert_eq!(self.inner.as_ref().map_or(0, |inner| inner.len), tables.map(|table| table.len).sum());
+        self.check_counts();
     }
 }
 

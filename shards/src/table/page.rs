@@ -6,8 +6,9 @@
 //! tombstones.
 
 use super::chunk::{Chunk, Matches, SLOTS};
-use super::{PAYLOAD, Place};
+use super::{FLAG, PAYLOAD, Place};
 use crate::defrag::Mover;
+use crate::random::Random;
 
 /// Chunk counts a page grows through: 4 per doubling, each exactly a size class of the allocator.
 const STEPS: [usize; 21] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 40, 48, 56, 64];
@@ -32,9 +33,13 @@ pub(crate) struct At {
 #[derive(Default)]
 pub(crate) struct Page {
     chunks: Box<[Chunk]>,
+    /// The chunks that have a word with the bit [`FLAG`].
+    flagged: Matches,
     len: u32,
     step: u8,
 }
+
+const _: () = assert!(STEPS[STEPS.len() - 1] <= u64::BITS as usize, "a mask has a bit for each chunk");
 
 fn capacity(step: usize) -> usize {
     if STEPS[step] <= 1 { STEPS[step] * SLOTS } else { STEPS[step] * FILL }
@@ -51,7 +56,7 @@ fn order_of(word: u64) -> u16 {
 impl Page {
     pub(crate) fn with_capacity(len: usize) -> Self {
         let step = step_for(len);
-        Page { chunks: vec![Chunk::EMPTY; STEPS[step]].into_boxed_slice(), len: 0, step: step as u8 }
+        Page { chunks: vec![Chunk::EMPTY; STEPS[step]].into_boxed_slice(), flagged: Matches::NONE, len: 0, step: step as u8 }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -108,7 +113,21 @@ impl Page {
         self.chunks[at.chunk as usize].word(at.slot as usize)
     }
 
-    /// The word, whose order bits must stay.
+    /// Gives an element another payload, and returns the old one.
+    pub(crate) fn replace(&mut self, at: At, payload: u64) -> u64 {
+        let word = self.word_mut(at);
+        let old = std::mem::replace(word, *word & !PAYLOAD | payload) & PAYLOAD;
+        if (old ^ payload) & FLAG != 0 {
+            self.note_flags(at.chunk as usize);
+        }
+        old
+    }
+
+    fn note_flags(&mut self, chunk: usize) {
+        self.flagged.set(chunk, self.chunks[chunk].flagged().next().is_some());
+    }
+
+    /// The word, whose order bits must stay, and its flag if the table counts that.
     pub(crate) fn word_mut(&mut self, at: At) -> &mut u64 {
         self.chunks[at.chunk as usize].word_mut(at.slot as usize)
     }
@@ -129,6 +148,7 @@ impl Page {
             if let Some(slot) = chunk.first_empty() {
                 chunk.put(slot, tag, word);
                 self.len += 1;
+                self.flagged.insert_if(index, word & FLAG != 0);
                 return;
             }
             chunk.passed_by();
@@ -145,6 +165,9 @@ impl Page {
         }
         self.chunks[at.chunk as usize].clear(at.slot as usize);
         self.len -= 1;
+        if word & FLAG != 0 {
+            self.note_flags(at.chunk as usize);
+        }
         if self.len == 0 {
             *self = Page::default();
         } else if self.step > 2 && self.len() * 2 < capacity(usize::from(self.step)) {
@@ -158,6 +181,7 @@ impl Page {
         self.chunks = vec![Chunk::EMPTY; STEPS[step]].into_boxed_slice();
         self.step = step as u8;
         self.len = 0;
+        self.flagged = Matches::NONE;
         self.place_all(&old);
     }
 
@@ -251,6 +275,34 @@ impl Page {
     /// Every payload, in the order of the slots.
     pub(crate) fn iter(&self) -> Payloads<'_> {
         Payloads { chunk: &Chunk::EMPTY, slots: Chunk::EMPTY.occupied(), rest: &self.chunks }
+    }
+
+    /// The flagged payloads, in the order of the slots.
+    pub(crate) fn flagged(&self) -> impl Iterator<Item = u64> {
+        self.flagged_from(0).map(|(_, payload)| payload)
+    }
+
+    /// The flagged payloads from the slot with the order `from` on, each behind the order of its slot.
+    pub(crate) fn flagged_from(&self, from: u16) -> impl Iterator<Item = (u16, u64)> {
+        let first = (usize::from(from) * self.slots()) >> 16;
+        self.flagged.starting_at(first / SLOTS).flat_map(move |index| {
+            #[cfg(test)]
+            tests::CHUNKS_READ.with(|count| count.update(|count| count + 1));
+            let chunk = &self.chunks[index];
+            let slots = chunk.flagged().starting_at(first.saturating_sub(index * SLOTS));
+            slots.map(move |slot| (self.last_order_of(index * SLOTS + slot), chunk.word(slot) & PAYLOAD))
+        })
+    }
+
+    /// The order of the slot of a random flagged element.
+    pub(crate) fn random_flagged(&self, random: &mut Random) -> Option<u16> {
+        let index = self.flagged.draw(random)?;
+        Some(self.last_order_of(index * SLOTS + self.chunks[index].flagged().draw(random)?))
+    }
+
+    /// The slots divide the orders among them evenly, so that a place in the page keeps its meaning when the page is resized.
+    fn last_order_of(&self, slot: usize) -> u16 {
+        (((slot + 1) << 16).div_ceil(self.slots()) - 1) as u16
     }
 
     /// The payload in the `index`-th slot (of [`Page::slots`]), if there is one.
@@ -360,4 +412,12 @@ pub fn prefetch_to_write(address: *const u8) {
     }
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]
     prefetch(address);
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    thread_local! {
+        /// The chunks that this thread has searched for flagged elements.
+        pub static CHUNKS_READ: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    }
 }

@@ -59,9 +59,9 @@ impl<P: Pointer> PointerTable<P> {
         PointerTable { words: Table::with_capacity(len), owns: PhantomData }
     }
 
-    /// A table that ignores the top `bits` bits of positions, and so can be joined with others.
+    /// A table that ignores the top `bits` bits of positions, and so can be joined with others. It counts flagged elements.
     pub fn part(bits: u8) -> Self {
-        PointerTable { words: Table::with_base(bits), owns: PhantomData }
+        PointerTable { words: Table::counting(bits), owns: PhantomData }
     }
 
     /// One table of several [parts](PointerTable::part). The ignored bits of an element's position must be its part's index.
@@ -75,7 +75,7 @@ impl<P: Pointer> PointerTable<P> {
         std::mem::take(&mut self.words).into_parts().map(|words| PointerTable { words, owns: PhantomData }).collect()
     }
 
-    /// The plain table, for prefetching.
+    /// The plain table, for what reads no element.
     #[inline]
     pub fn words(&self) -> &Table {
         &self.words
@@ -139,7 +139,7 @@ impl<P: Pointer> PointerTable<P> {
         Some(unsafe { P::from_payload(payload) })
     }
 
-    /// Lends the owner of the element for which `is` holds to `update`, which may replace it by one with the same place.
+    /// Lends the owner of the element for which `is` holds to `update`, which may replace it by one with the same place and flag.
     pub fn update<R>(&mut self, place: Place, is: impl Fn(P::Ref<'_>) -> bool, update: impl FnOnce(&mut P) -> R) -> Option<R> {
         // SAFETY: `word_mut` asks about words of this table, and the handle ends with the call.
         let word = self.words.word_mut(place, |payload| is(unsafe { P::borrow(payload) }))?;
@@ -244,21 +244,13 @@ impl<P: Pointer> PointerTable<P> {
         self.words.count_by_prefix(bits, range, &|payload| prefix_of(unsafe { P::borrow(payload) }), add);
     }
 
-    /// As [`PointerTable::scan`], but visits only elements whose words have the bit `flag`. The memory of other elements is not
-    /// read.
-    pub fn scan_flagged<'a>(
-        &'a self,
-        cursor: Cursor,
-        want: usize,
-        flag: u64,
-        visit: &mut dyn FnMut(P::Ref<'a>),
-    ) -> Option<Cursor> {
-        self.words.scan(cursor, want, &mut |payload| {
-            if payload & flag != 0 {
-                // SAFETY: the word is this table's, which is borrowed for 'a.
-                visit(unsafe { P::borrow(payload) });
-            }
-        })
+    /// See [`Table::visit_flagged`].
+    pub fn visit_flagged<'a>(&'a self, cursor: Cursor, count: usize, visit: &mut dyn FnMut(P::Ref<'a>)) -> Cursor {
+        // SAFETY: the word is this table's, which is borrowed for 'a.
+        let mut delay = Delay::new(|payload| visit(unsafe { P::borrow(payload) }));
+        let next = self.words.visit_flagged(cursor, count, &mut |payload| delay.push::<P>(payload));
+        delay.finish();
+        next
     }
 
     /// Removes all elements of some pages; see [`Table::drain_some`].
