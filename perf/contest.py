@@ -93,9 +93,9 @@ class Contestant:
         cores = ["--cores", str(self.cores)] if self.cores else []
         return measure.Server(self.label, self.program, [*cores, *self.options, *options], cpus, files)
 
-    def start_aside(self, options: Sequence[str] = ()) -> measure.Server:
+    def start_aside(self, options: Sequence[str] = (), files: str | None = None) -> measure.Server:
         """A server with one core gets a CPU on which the load generator does not run."""
-        return self.start(options, SERVER_CPU if self.cores in (None, 1) else None)
+        return self.start(options, SERVER_CPU if self.cores in (None, 1) else None, files)
 
     @contextlib.contextmanager
     def with_replica(self, options: Sequence[str] = ()) -> Iterator[measure.Server]:

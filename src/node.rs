@@ -41,7 +41,7 @@ use crate::reactor::runtime::{Access, Entrance, Runtime};
 use crate::reactor::{Epoll, Kernel, Ring, Wake};
 use crate::resolver;
 use crate::system::cpu_set::CpuSet;
-use crate::system::{container, limits, oom_score, output, process, scheduling};
+use crate::system::{container, huge_pages, limits, oom_score, output, process, scheduling};
 use cpus::Cpus;
 use crossbeam_channel::{Receiver, Sender};
 use embedded::Embedded;
@@ -144,14 +144,15 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     users::check_default(&users, &config, &declared)?;
     let mut config = limits::fit_clients(config, cores)?;
     limits::raise_soft_limits();
-    if config.disable_thp {
-        process::disable_huge_pages();
-    }
+    let has_huge_pages = huge_pages::prepare(config.disable_thp || !mode.has_data());
     process::block_signals();
     if supervisor::is_service() {
         Thread::start_plain("supervisor".to_owned(), None, || supervisor::send_queued())?;
     }
     Thread::start_plain("watchdog".to_owned(), None, || watchdog::run())?;
+    if has_huge_pages {
+        Thread::start_plain("huge-pages".to_owned(), None, || huge_pages::run())?;
+    }
     let backend = Backend::choose(&config)?;
     let of_memory = container::memory_warning(config.maxmemory).filter(|_| mode.has_data());
     listener::backlog_warning(config.tcp_backlog).into_iter().chain(of_memory).for_each(|warning| log::warning(&warning));

@@ -46,6 +46,7 @@ SECTIONS = [
     Section("situations", "situations", 3, MEAN),
     Section("commands", "commands --cores 1 --rounds 1", 2, MEAN, views.commands),
     Section("memory", "memory", 12, CORES, views.memory, "peers redis-cli"),
+    Section("large", "large", 8, ("kvcore-1",)),
     Section("durability-save-rename", "durability --part save,rename --rounds 1", 1, ("kvcore-1", "kvcore-2")),
     Section("replication-threads", "replication --part threads --rounds 1", 0.2, ("all threads",)),
     Section("search", "search --module {redisearch} --redis {redis-stack} --documents 100000", 6, ("ratio",), needs=""),

@@ -3,13 +3,20 @@
 //! All simulated nodes share the real heap, whose state no seed determines. They see one in which every block is always to move.
 
 use super::large_blocks;
-use kvheap::{Account, Cache, Class, Heap, Sweep, System, Usage};
-use std::ptr::NonNull;
+use kvheap::{Account, Cache, Class, Collapse, HUGE_PAGE_BYTES, Heap, Sweep, System, Usage};
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::ptr::{self, NonNull};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// A block of this size has a whole page behind its first word.
 const RELEASED_BYTES_MIN: usize = 8 << 10;
+
+/// The size of the small pages wherever huge ones have [`HUGE_PAGE_BYTES`].
+const PAGE_BYTES: usize = 4 << 10;
+/// Since Linux 6.1. The crate libc has it only for glibc.
+const MADV_COLLAPSE: i32 = 25;
 
 static HEAP: Heap<Mappings> = Heap::new();
 static IS_UNDER_PRESSURE: AtomicBool = AtomicBool::new(false);
@@ -20,7 +27,7 @@ thread_local! {
 
 struct Mappings;
 
-// SAFETY: an anonymous mapping is zeroed, and its aligned part is never unmapped.
+// SAFETY: an anonymous mapping is zeroed, and its aligned part is never unmapped. Neither a collapse nor a split changes contents.
 unsafe impl System for Mappings {
     fn map(bytes: usize) -> Option<NonNull<u8>> {
         let start = NonNull::new(large_blocks::map(2 * bytes))?;
@@ -38,6 +45,29 @@ unsafe impl System for Mappings {
         // SAFETY: these are whole pages, whose contents nobody needs.
         unsafe { libc::madvise(start.cast(), bytes, libc::MADV_DONTNEED) };
     }
+
+    /// `mincore` would tell the same, but systemd's usual filter of system calls forbids it.
+    fn missing(start: usize) -> usize {
+        /// The bit of a page that is resident and the process's own, unlike the kernel's page of zeros.
+        const EXCLUSIVE: u64 = 1 << 56;
+        let mut pages = [[0; size_of::<u64>()]; HUGE_PAGE_BYTES / PAGE_BYTES];
+        let offset = (start / PAGE_BYTES * size_of::<u64>()) as u64;
+        let _else_all_are_missing =
+            File::open("/proc/self/pagemap").and_then(|map| map.read_exact_at(pages.as_flattened_mut(), offset));
+        pages.into_iter().filter(|page| u64::from_ne_bytes(*page) & EXCLUSIVE == 0).count() * PAGE_BYTES
+    }
+
+    /// Unlike `MADV_HUGEPAGE`, this does not invite the kernel to form the page again after a split.
+    fn collapse(start: usize) -> bool {
+        // SAFETY: the contents stay.
+        unsafe { libc::madvise(ptr::without_provenance_mut(start), HUGE_PAGE_BYTES, MADV_COLLAPSE) == 0 }
+    }
+
+    /// The kernel splits a huge page of which a part is declared cold. After `MADV_DONTNEED` alone it waits until memory is short.
+    fn split(start: usize) {
+        // SAFETY: the contents stay.
+        unsafe { libc::madvise(ptr::without_provenance_mut(start), PAGE_BYTES, libc::MADV_COLD) };
+    }
 }
 
 #[inline]
@@ -50,6 +80,7 @@ pub(super) fn allocate(account: Account, class: Class) -> *mut u8 {
 #[inline]
 pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
     if class.bytes() >= RELEASED_BYTES_MIN && is_under_pressure() {
+        kvheap::split_huge_page::<Mappings>(pointer.addr());
         // SAFETY: the caller gives the block up, and nobody else has it yet. The heap is about to write its first word.
         unsafe { large_blocks::release_pages(pointer.add(size_of::<usize>()), class.bytes() - size_of::<usize>()) };
     }
@@ -103,7 +134,7 @@ pub(crate) fn is_marked(address: usize) -> bool {
     #[cfg(test)]
     if is_simulated() && kvheap::is_in_slab(address) {
         // SAFETY: a value holds the block.
-        let account = unsafe { kvheap::account_of(std::ptr::without_provenance(address)) };
+        let account = unsafe { kvheap::account_of(ptr::without_provenance(address)) };
         assert!(matches!(account, Account::Data | Account::Shared), "a block of the data set is in the account {account:?}");
     }
     is_simulated() || HEAP.is_marked(address)
@@ -125,6 +156,17 @@ pub(crate) fn age() {
 /// See [`Heap::release_some`].
 pub(crate) fn release_some(sweep: &mut Sweep) -> bool {
     !is_simulated() && (CACHE.with(|cache| HEAP.release_some(cache, sweep)) || large_blocks::release_some())
+}
+
+/// Whether the kernel knows the call that [`collapse_each`] needs.
+pub(crate) fn can_collapse() -> bool {
+    // SAFETY: the range is empty.
+    unsafe { libc::madvise(ptr::null_mut(), 0, MADV_COLLAPSE) == 0 }
+}
+
+/// See [`Heap::collapse_each`].
+pub(crate) fn collapse_each() -> impl Iterator<Item = Collapse> {
+    HEAP.collapse_each()
 }
 
 /// Returns all empty slabs and unused large blocks to the system at once.

@@ -4,8 +4,8 @@ use std::fmt::Write;
 use std::fs;
 use std::path::PathBuf;
 
-use super::Role;
 use super::wanted::{Item, Kind, Recommendation, wanted};
+use super::{Role, huge_pages};
 
 /// Where the present settings are read. Tests put a directory in place of `/`.
 #[derive(Clone, Debug)]
@@ -27,11 +27,7 @@ impl Machine {
         match item {
             Item::Sysctl(name) => self.read(&format!("proc/sys/{}", name.replace('.', "/"))),
             Item::Limit { kind, resource } => self.limit(*kind, resource),
-            Item::HugePages => {
-                let modes = self.read("sys/kernel/mm/transparent_hugepage/enabled")?;
-                let chosen = modes.split_whitespace().find(|mode| mode.starts_with('['))?;
-                Some(chosen.trim_matches(['[', ']']).to_owned())
-            }
+            Item::HugePages => huge_pages::mode(&self.root),
             Item::Ring => Some(self.ring.clone().map_or_else(|reason| reason, |()| "works".to_owned())),
         }
     }
@@ -143,7 +139,7 @@ mod tests {
             }
         }
         put(&machine, "proc/self/limits", LIMITS);
-        put(&machine, "sys/kernel/mm/transparent_hugepage/enabled", "always madvise [never]\n");
+        put(&machine, "sys/kernel/mm/transparent_hugepage/enabled", "always [madvise] never\n");
         (dir, machine)
     }
 
@@ -166,7 +162,7 @@ mod tests {
     fn differences_are_named_with_their_reason() {
         let (_dir, mut machine) = tuned(Role::Store);
         put(&machine, "proc/sys/net/core/somaxconn", "128\n");
-        put(&machine, "sys/kernel/mm/transparent_hugepage/enabled", "[always] madvise never\n");
+        put(&machine, "sys/kernel/mm/transparent_hugepage/enabled", "always madvise [never]\n");
         put(&machine, "proc/self/limits", &LIMITS.replace("10000000 ", "1024 "));
         machine.ring = Err("Operation not permitted (os error 1)".to_owned());
         let (report, fits) = check(&machine, Role::Store);

@@ -7,6 +7,7 @@
 mod check;
 pub(crate) mod container;
 pub(crate) mod cpu_set;
+pub(crate) mod huge_pages;
 pub(crate) mod limits;
 pub(crate) mod oom_score;
 pub(crate) mod output;

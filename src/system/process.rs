@@ -100,10 +100,23 @@ fn stop_for_upstart() -> bool {
     true
 }
 
-/// Keeps the kernel from backing memory with huge pages (`disable-thp`): they cost a small node several MB.
-pub(crate) fn disable_huge_pages() {
+/// Keeps the kernel from backing any memory with huge pages.
+pub(super) fn disable_huge_pages() {
     // SAFETY: no memory is involved. Where it fails, memory is as it was.
-    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1usize, 0usize, 0usize, 0usize) };
+}
+
+/// Keeps the kernel from using huge pages that the process has not asked for. False before Linux 6.18.
+pub(super) fn disable_unadvised_huge_pages() -> bool {
+    const EXCEPT_ADVISED: usize = 1 << 1;
+    // SAFETY: no memory is involved.
+    unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1usize, EXCEPT_ADVISED, 0usize, 0usize) == 0 }
+}
+
+/// Whether all huge pages are disabled, as a process inherits that from its parent.
+pub(super) fn are_huge_pages_disabled() -> bool {
+    // SAFETY: no memory is involved.
+    unsafe { libc::prctl(libc::PR_GET_THP_DISABLE, 0usize, 0usize, 0usize, 0usize) == 1 }
 }
 
 fn shutdown_signals() -> libc::sigset_t {

@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(value(Role::Proxy, "net.ipv4.tcp_mem").as_deref(), Some("786432 1697152 1945728"));
         let store = wanted(Role::Store);
         let find = |item: Item| store.iter().find(|wanted| wanted.item == item).map(|wanted| wanted.value.as_str());
-        assert_eq!(find(Item::HugePages), Some("never"));
+        assert_eq!(find(Item::HugePages), Some("madvise"));
         assert_eq!(find(Item::Limit { kind: Kind::Soft, resource: "nofile".into() }), Some("10000000"));
         assert_eq!(find(Item::Limit { kind: Kind::Hard, resource: "memlock".into() }), Some("unlimited"));
     }

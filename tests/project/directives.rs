@@ -91,7 +91,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
         "src/core/compaction/defrag.rs",
         "the_effort_follows_the_thresholds",
     ),
-    (&["disable-thp"], PROCESS, "huge_pages_are_off_unless_wanted"),
+    (&["disable-thp"], PROCESS, "huge_pages_can_be_turned_off"),
     (&["oom-score-adj", "oom-score-adj-values"], PROCESS, "the_kernel_knows_whom_to_kill_first"),
     (&["always-show-logo", "port"], PROCESS, "the_log_begins_with_what_scripts_wait_for"),
     (&["crash-log-enabled"], PROCESS, "a_signal_that_ends_the_process_is_in_the_log"),

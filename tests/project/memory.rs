@@ -141,3 +141,37 @@ fn files_replicas_and_other_cores_get_the_plain_bytes() {
     wait_until("it is loaded", || server.info("loading") == "0");
     assert_eq!(server.digest(), redis.digest());
 }
+
+/// Bytes of the server's anonymous memory: all, and those on huge pages.
+fn anonymous_and_huge(server: &Server) -> [i64; 2] {
+    let text = std::fs::read_to_string(format!("/proc/{}/smaps_rollup", server.process_id())).unwrap();
+    ["Anonymous:", "AnonHugePages:"].map(|name| {
+        let line = text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+        line.trim_end_matches("kB").trim().parse::<i64>().unwrap() << 10
+    })
+}
+
+#[test]
+fn large_data_lies_on_huge_pages_and_gives_them_back() {
+    for cores in [1, 3] {
+        let [server, plain] = [&[][..], &["--disable-thp", "yes"]]
+            .map(|options| Server::kvcore(cores, &[options, &["--enable-debug-command", "yes"]].concat()));
+        let [empty, _] = anonymous_and_huge(&server);
+        let mut client = server.client();
+        client.run("SETRANGE long 5000000 x");
+        assert_eq!(anonymous_and_huge(&server)[1], 0, "a small node, and a block that is not a slab's");
+        client.run("DEL long");
+        for server in [&server, &plain] {
+            ok(&mut server.client(), "DEBUG POPULATE 400000 key 200");
+            ok(&mut server.client(), "MEMORY PURGE");
+        }
+        wait_until("most data is on huge pages", || anonymous_and_huge(&server)[1] > 60 * MB);
+        let [without, huge] = anonymous_and_huge(&plain);
+        assert!(huge == 0 && anonymous_and_huge(&server)[0] < without * 102 / 100 + MB, "{without}, {huge}");
+        assert_eq!(server.digest(), plain.digest());
+        send(&mut client, (0..400_000).filter(|number| number % 8 > 0).map(|number| format!("DEL key:{number}")));
+        wait_until("defragmentation has freed most", || anonymous_and_huge(&server)[0] < empty + without / 4);
+        ok(&mut client, "FLUSHALL");
+        wait_until("the rest is back", || matches!(anonymous_and_huge(&server), [all, 0] if all < empty + 8 * MB));
+    }
+}

@@ -98,6 +98,11 @@ lack() {
         ptrace) # The request is PTRACE_TRACEME.
             python3 -c 'import ctypes; exit(ctypes.CDLL(None).ptrace(0, 0, None, None) != 0)' ||
                 echo "a process may not trace its children" ;;
+        huge_pages) # The advice is MADV_COLLAPSE.
+            { grep -qs '\[madvise]' /sys/kernel/mm/transparent_hugepage/enabled &&
+                grep -qsx 2097152 /sys/kernel/mm/transparent_hugepage/hpage_pmd_size &&
+                python3 -c 'import ctypes; exit(ctypes.CDLL(None).madvise(None, ctypes.c_size_t(0), 25) != 0)'; } ||
+                echo "there are no transparent huge pages of 2 MiB in the mode madvise, or Linux is older than 6.1" ;;
         helm) [ -x target/helm/bin/helm ] || echo "there is no target/helm/bin/helm (from conda-forge)" ;;
         minio) [ -x target/minio/bin/minio ] || echo "there is no target/minio/bin/minio (from conda-forge)" ;;
         kubelet)

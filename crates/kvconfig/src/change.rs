@@ -342,6 +342,8 @@ mod tests {
                 "activedefrag" => *value = "yes",
                 "active-defrag-ignore-bytes" => *value = "1048576",
                 "active-defrag-threshold-lower" => *value = "2",
+                // Huge pages harm only a server that forks.
+                "disable-thp" => *value = "no",
                 "dir" => *value = config.dir.0.to_str().expect("text"),
                 _ => {}
             }

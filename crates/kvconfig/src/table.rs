@@ -65,7 +65,7 @@ directives! {
     supervised: Supervision = Supervision::No, "supervised", value().immutable();
     pidfile: Text = Text::default(), "pidfile", optional_text().immutable();
     dir: Directory = Directory::current(), "dir", value().protected().refused_while_loading();
-    disable_thp: bool = true, "disable-thp", value().immutable();
+    disable_thp: bool = false, "disable-thp", value().immutable();
     oom_score_adj: OomScoreAdj = OomScoreAdj::No, "oom-score-adj", value();
     oom_score_adj_values: [i32; 3] = [0, 200, 800], "oom-score-adj-values", words();
     set_proc_title: bool = true, "set-proc-title", value().immutable().accepted("the process keeps its own title");

@@ -190,6 +190,12 @@ impl Arena {
         self.pools[slab.class().tier()].clean.push(slab);
     }
 
+    /// Its segments so far. The iterator needs no lock.
+    pub(crate) fn segments(&self) -> impl Iterator<Item = &'static Segment> + use<> {
+        let newest = self.pools.each_ref().map(|pool| pool.segment);
+        newest.into_iter().flat_map(|newest| std::iter::successors(newest, |segment| segment.older))
+    }
+
     fn pop_dirty(&mut self, tier: usize) -> Option<&'static Slab> {
         let pool = &mut self.pools[tier];
         let slab = pool.dirty.pop()?;
@@ -223,7 +229,8 @@ impl Pool {
 
     fn pop_clean<S: System>(&mut self, arena: usize, tier: usize) -> Option<&'static Slab> {
         self.clean.pop().or_else(|| self.open()).or_else(|| {
-            (self.segment, self.opened) = (Segment::map::<S>(arena, tier), 0);
+            self.segment = Some(Segment::map::<S>(arena, tier, self.segment)?);
+            self.opened = 0;
             self.open()
         })
     }

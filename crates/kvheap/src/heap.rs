@@ -1,13 +1,14 @@
 //! The heap: the threads' caches and arenas, and who may take which lock.
 //!
-//! Outside [`Heap::release_all`], a thread waits only for its own arena. One with an enabled cache also uses other arenas, if they are
-//! not locked. Other threads may have a low priority and be preempted for long, so they never lock another's arena: they leave its
-//! blocks in a lock-free list.
+//! Outside [`Heap::release_all`] and [`Heap::collapse_each`], a thread waits only for its own arena. One with an enabled cache also
+//! uses other arenas, if they are not locked. Other threads may have a low priority and be preempted for long, so they never lock
+//! another's arena: they leave its blocks in a lock-free list.
 
 use crate::account::{Account, SLAB_ACCOUNTS};
 use crate::arena::{Arena, Usage};
 use crate::class::{CLASSES, Class};
 use crate::free_list::{Block, FreeList, SharedFreeList};
+use crate::region::{Collapse, HUGE_PAGE_BYTES, Padding};
 use crate::segment::{Segment, Slab, System, account_of};
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -290,6 +291,43 @@ impl<S: System> Heap<S> {
                 shared.lock().push_clean(slab);
             }
         }
+    }
+
+    /// Each item is an attempt to put a region whose slabs are all in use on a huge page. For one thread at a time, which may wait:
+    /// for the system, and for a moment for each arena.
+    pub fn collapse_each(&self) -> impl Iterator<Item = Collapse> {
+        let regions = || {
+            let segments = self.used_arenas().iter().flat_map(|shared| shared.lock().segments());
+            segments.flat_map(|segment| segment.region_starts().map(move |start| (segment, start)))
+        };
+        let mut padding = Padding::default();
+        for bytes in regions().filter_map(|(segment, start)| segment.region(start).padding()) {
+            padding.add_page(bytes);
+        }
+        regions().filter_map(move |(segment, start)| {
+            let region = segment.region(start);
+            (region.padding().is_none() && region.uses(start, HUGE_PAGE_BYTES))
+                .then(|| self.collapse(segment, start, &mut padding))
+        })
+    }
+
+    fn collapse(&self, segment: &Segment, start: usize, padding: &mut Padding) -> Collapse {
+        let missing = S::missing(start);
+        if missing > padding.left() {
+            return Collapse::TooSparse;
+        }
+        if !S::collapse(start) {
+            return Collapse::Refused;
+        }
+        padding.add_page(missing);
+        let region = segment.region(start);
+        region.set_huge(missing);
+        if !region.uses(start, HUGE_PAGE_BYTES) {
+            let _arena = self.arenas[segment.arena].lock();
+            // SAFETY: the lock is held.
+            unsafe { segment.release_again::<S>(start) };
+        }
+        Collapse::Done
     }
 }
 

@@ -8,6 +8,7 @@
 //! cache     a thread's free blocks, by size class; no lock, no atomic
 //! arena     a thread's slabs, by size class and fill; behind a lock that the thread takes for a batch of blocks
 //! slab      64 or 256 KiB of blocks of one size class and one account
+//! region    2 MiB of a segment; becomes a huge page while all its slabs are in use
 //! segment   8 MiB of address space: a header, and slabs of one arena and one size
 //! ```
 //!
@@ -19,6 +20,7 @@ pub mod budget;
 mod class;
 mod free_list;
 mod heap;
+mod region;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -27,4 +29,5 @@ pub use account::Account;
 pub use arena::Usage;
 pub use class::{BLOCK_BYTES_MAX, Class, LARGE_STEPS, MAPPED_BYTES_MIN, block_bytes};
 pub use heap::{Cache, Heap, Sweep};
-pub use segment::{System, account_of, is_in_slab};
+pub use region::{Collapse, HUGE_PAGE_BYTES};
+pub use segment::{System, account_of, is_in_slab, split_huge_page};

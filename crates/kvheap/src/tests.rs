@@ -1,10 +1,22 @@
-use crate::{Account, BLOCK_BYTES_MAX, Cache, Class, Heap, Sweep, System, Usage};
+use crate::{Account, BLOCK_BYTES_MAX, Cache, Class, Collapse, HUGE_PAGE_BYTES, Heap, Sweep, System, Usage};
 use std::alloc::{Layout, alloc_zeroed};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::AtomicPtr;
 use std::sync::{Mutex, mpsc};
 
 struct Mock;
+
+thread_local! {
+    /// The huge pages that this thread has made and not split.
+    static HUGE: RefCell<BTreeSet<usize>> = const { RefCell::new(BTreeSet::new()) };
+    /// The bytes that are missing from each region.
+    static MISSING: Cell<usize> = const { Cell::new(0) };
+    /// What another thread does just before the next collapse.
+    static MEANWHILE: Cell<Option<Box<dyn FnOnce()>>> = const { Cell::new(None) };
+    static RELEASED: RefCell<Vec<usize>> = const { RefCell::new(Vec::new()) };
+}
 
 // SAFETY: the memory is zeroed and aligned as demanded, and never freed.
 unsafe impl System for Mock {
@@ -18,8 +30,25 @@ unsafe impl System for Mock {
     }
 
     unsafe fn release(start: *mut u8, bytes: usize) {
+        assert!(!HUGE.with_borrow(|huge| huge.contains(&(start.addr() & !(HUGE_PAGE_BYTES - 1)))), "part of a huge page");
+        RELEASED.with_borrow_mut(|released| released.push(start.addr()));
         // SAFETY: the caller gives the contents up.
         unsafe { start.write_bytes(0xdd, bytes) }
+    }
+
+    fn missing(_: usize) -> usize {
+        MISSING.get()
+    }
+
+    fn collapse(start: usize) -> bool {
+        if let Some(meanwhile) = MEANWHILE.take() {
+            meanwhile();
+        }
+        HUGE.with_borrow_mut(|huge| huge.insert(start))
+    }
+
+    fn split(start: usize) {
+        assert!(HUGE.with_borrow_mut(|huge| huge.remove(&start)));
     }
 }
 
@@ -177,6 +206,68 @@ fn threads_free_each_other_s_blocks_while_slabs_are_evacuated_and_released() {
     assert_eq!(HEAP.usage(), Usage::default());
 }
 
+/// Fills the slabs of so many regions of a new heap with blocks of 2 KiB.
+fn fill_regions(heap: &Heap<Mock>, cache: &Cache, regions: usize) -> Vec<Stamped> {
+    let class = Class::of_size(2048).unwrap();
+    let slabs = regions * HUGE_PAGE_BYTES / class.slab_bytes() - regions.div_ceil(crate::region::REGIONS);
+    (0..slabs * class.per_slab() as usize).map(|_| Stamped::new(heap, cache, class)).collect()
+}
+
+fn collapsed(heap: &Heap<Mock>) -> usize {
+    heap.collapse_each().filter(|outcome| *outcome == Collapse::Done).count()
+}
+
+fn free_and_release(heap: &Heap<Mock>, blocks: impl IntoIterator<Item = Stamped>) {
+    let cache = enabled();
+    for block in blocks {
+        block.free(heap, &cache);
+    }
+    heap.flush(&cache);
+    heap.release_all();
+}
+
+#[test]
+fn a_region_is_a_huge_page_only_while_all_its_slabs_are_in_use() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let cache = disabled();
+    let mut blocks = fill_regions(&HEAP, &cache, 6);
+    let class = blocks[0].1;
+    blocks.push(Stamped::new(&HEAP, &cache, class));
+    assert_eq!([collapsed(&HEAP), HEAP.collapse_each().count()], [6, 0]);
+    free_and_release(&HEAP, blocks.drain(..class.per_slab() as usize));
+    assert_eq!([HUGE.with_borrow(BTreeSet::len), HEAP.collapse_each().count()], [5, 0]);
+    assert_eq!(RELEASED.take().len(), 2, "the slab, and the padding of the header");
+    blocks.extend((0..class.per_slab()).map(|_| Stamped::new(&HEAP, &cache, class)));
+    assert_eq!(collapsed(&HEAP), 1);
+    free_and_release(&HEAP, blocks);
+    assert!(HUGE.with_borrow(BTreeSet::is_empty));
+}
+
+#[test]
+fn padding_is_at_most_a_64th_of_the_huge_pages() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let _blocks = fill_regions(&HEAP, &disabled(), 8);
+    MISSING.set(HUGE_PAGE_BYTES / 32);
+    assert!(HEAP.collapse_each().eq([Collapse::TooSparse; 8]));
+    MISSING.set(0);
+    assert!(HEAP.collapse_each().take(3).eq([Collapse::Done; 3]));
+    MISSING.set(HUGE_PAGE_BYTES / 32);
+    assert_eq!([collapsed(&HEAP), collapsed(&HEAP)], [3, 0]);
+}
+
+#[test]
+fn a_slab_that_is_released_during_a_collapse_does_not_stay_resident() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let mut blocks = fill_regions(&HEAP, &disabled(), 1);
+    let last_slab = blocks.split_off(blocks.len() - blocks[0].1.per_slab() as usize);
+    let start = last_slab[0].0;
+    MEANWHILE.set(Some(Box::new(|| free_and_release(&HEAP, last_slab))));
+    assert_eq!(collapsed(&HEAP), 1);
+    assert_eq!(RELEASED.take().into_iter().filter(|released| *released == start).count(), 2);
+    assert!(HUGE.with_borrow(BTreeSet::is_empty));
+    free_and_release(&HEAP, blocks);
+}
+
 #[test]
 fn without_memory_there_is_no_block() {
     struct Exhausted;
@@ -187,6 +278,16 @@ fn without_memory_there_is_no_block() {
         }
 
         unsafe fn release(_: *mut u8, _: usize) {}
+
+        fn missing(_: usize) -> usize {
+            0
+        }
+
+        fn collapse(_: usize) -> bool {
+            false
+        }
+
+        fn split(_: usize) {}
     }
     static HEAP: Heap<Exhausted> = Heap::new();
     assert!(HEAP.allocate(&enabled(), Account::Data, Class::of_size(8).unwrap()).is_null());

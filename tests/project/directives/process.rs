@@ -166,11 +166,10 @@ fn a_node_serves_without_any_optional_feature_of_the_kernel() {
 }
 
 #[test]
-fn huge_pages_are_off_unless_wanted() {
-    for (disabled, shown) in [("yes", "0"), ("no", "1")] {
-        let server = Server::kvcore(1, &["--disable-thp", disabled]);
-        assert_eq!(of_process(&server.process_id().to_string(), "status", "THP_enabled"), shown, "disable-thp {disabled}");
-    }
+fn huge_pages_can_be_turned_off() {
+    let server = Server::kvcore(1, &["--disable-thp", "yes"]);
+    assert_eq!(of_process(&server.process_id().to_string(), "status", "THP_enabled"), "0");
+    assert!(threads(server.process_id()).iter().all(|(name, _)| name != "huge-pages"));
 }
 
 #[test]
