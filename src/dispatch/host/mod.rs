@@ -257,6 +257,7 @@ impl Host {
     pub(crate) fn trim(&mut self) {
         self.mesh.trim();
         self.queue.trim();
+        self.core.spare_output.trim();
         self.reclaimer.purge(&self.core.counters);
     }
 
