@@ -77,7 +77,7 @@ def memory(record: Record) -> list[Table]:
         "wait in ms, longest afterwards": "the same when defragmentation has ended, ms",
         "peak / maxmemory": "peak resident memory of `aged-drifting` less the empty node's, ÷ `maxmemory`",
     }
-    return [sizes, Table("While the node defragments", ["", "kvcore"], rows).renamed(labels)]
+    return [sizes, *printed(record)[1:], Table("While the node defragments", ["", "kvcore"], rows).renamed(labels)]
 
 
 def connections(record: Record) -> list[Table]:
