@@ -76,6 +76,7 @@ const UNSAFE_FILES: &[&str] = &[
     "shards/src/table/page.rs",
     "shards/src/table/pointers.rs",
     "shards/src/value/member.rs",
+    "shards/src/value/packed_box.rs",
     "shards/src/value/scored.rs",
     "shards/src/value/set/table.rs",
     "shards/src/value/sorted_set/tree.rs",

@@ -66,7 +66,6 @@ const IDLE: u32 = 1 << 7;
 const HEADER: usize = 8;
 const OBJECT: usize = 16;
 
-const _: () = assert!(size_of::<Hash>() <= OBJECT && size_of::<Set>() <= OBJECT && size_of::<SortedSet>() <= OBJECT);
 const _: () = assert!(align_of::<Hash>() <= 8 && align_of::<Set>() <= 8 && align_of::<SortedSet>() <= 8);
 const _: () = assert!(size_of::<Box<dyn DataType>>() <= OBJECT && align_of::<Box<dyn DataType>>() <= 8);
 const _: () = assert!(size_of::<Compressed>() <= OBJECT && align_of::<Compressed>() <= 8 && align_of::<List>() <= 8);
@@ -106,7 +105,10 @@ impl Shape {
             + match self.kind {
                 Kind::Short | Kind::Narrow => 0,
                 Kind::Integer | Kind::Long | Kind::Stream => 8,
-                Kind::Compressed | Kind::Hash | Kind::Set | Kind::SortedSet | Kind::Extension | Kind::Stored => OBJECT,
+                Kind::Compressed | Kind::Extension | Kind::Stored => OBJECT,
+                Kind::Hash => size_of::<Hash>(),
+                Kind::Set => size_of::<Set>(),
+                Kind::SortedSet => size_of::<SortedSet>(),
                 Kind::List => size_of::<List>(),
             }
     }
@@ -769,6 +771,8 @@ mod tests {
         assert_eq!(OwnedEntry::new(&[b'k'; 14], NewValue::Bytes(&[b'v'; 16]), None).bytes(), 40);
         assert_eq!(OwnedEntry::new(&[b'k'; 14], NewValue::Integer(1 << 23), None).bytes(), 32);
         assert_eq!(OwnedEntry::new(&[b'k'; 14], NewValue::Integer(123), None).bytes(), 24);
+        assert_eq!(OwnedEntry::new(&[b'k'; 15], NewValue::Object(Object::Set(Set::new())), None).bytes(), 32);
+        assert_eq!(OwnedEntry::new(&[b'k'; 13], NewValue::Object(Object::Hash(Hash::new())), None).bytes(), 32);
     }
 
     #[test]

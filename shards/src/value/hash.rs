@@ -14,6 +14,7 @@
 use super::item::Item;
 use super::member::{Chooser, Members};
 use super::packed::{self, Packed, Pos};
+use super::packed_box::PackedBox;
 use super::schema::SchemaId;
 use super::timed::Timed;
 use crate::defrag::{Mover, Progress};
@@ -28,12 +29,12 @@ pub enum Hash {
     Packed(Packed),
     /// The values of the schema's fields, in their order. When a field is added or removed the hash gets its own names again.
     Shared(SchemaId, Packed),
-    Table(Box<Members>),
+    Table(PackedBox<Members>),
     /// Fields may expire.
-    Timed(Box<Timed>),
+    Timed(PackedBox<Timed>),
 }
 
-const _: () = assert!(size_of::<Hash>() <= 16);
+const _: () = assert!(size_of::<Hash>() == 11);
 
 /// The thresholds up to which a hash stays small, and the hash function for the fields of a large one.
 pub struct HashLimits {
@@ -195,10 +196,10 @@ impl Hash {
         if !self.is_timed() {
             self.make_whole();
             let timed = match std::mem::take(self) {
-                Hash::Table(fields) => Timed::of_members(fields),
+                Hash::Table(fields) => Timed::of_members(fields.into_box()),
                 small => Timed::of_pairs(small.pairs().into_iter().flatten()),
             };
-            *self = Hash::Timed(Box::new(timed));
+            *self = Hash::Timed(PackedBox::new(timed));
         }
         let Hash::Timed(timed) = self else { unreachable!("it has just got this form") };
         timed
@@ -313,7 +314,7 @@ impl Hash {
             for (field, value) in pairs {
                 field.with_bytes(|field| value.with_bytes(|value| fields.put(field, value)));
             }
-            *self = Hash::Table(Box::new(fields));
+            *self = Hash::Table(PackedBox::new(fields));
         }
     }
 
@@ -393,8 +394,8 @@ impl Hash {
     pub fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
         match self {
             Hash::Packed(packed) | Hash::Shared(_, packed) => packed.defragment(mover),
-            Hash::Table(fields) => return mover.boxed(fields).defragment(from, mover),
-            Hash::Timed(timed) => return mover.boxed(timed).defragment(from, mover),
+            Hash::Table(fields) => return fields.moved(mover).defragment(from, mover),
+            Hash::Timed(timed) => return timed.moved(mover).defragment(from, mover),
         }
         None
     }

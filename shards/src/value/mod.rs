@@ -13,6 +13,7 @@ pub mod list;
 mod list_entry;
 mod member;
 pub mod packed;
+mod packed_box;
 pub mod schema;
 mod scored;
 pub mod set;

@@ -55,8 +55,9 @@ fn fingerprint(name: &[u8]) -> u8 {
     (name.len() as u8).wrapping_mul(29) ^ first.wrapping_mul(7) ^ last
 }
 
-/// The number of a schema.
+/// The number of a schema. Not aligned, so that a hash has no padding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(C, packed)]
 pub struct SchemaId(u16);
 
 const _: () = assert!(SCHEMAS_MAX <= u16::MAX as usize + 1);

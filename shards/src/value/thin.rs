@@ -17,7 +17,8 @@ use kvheap::Class;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use std::ptr::NonNull;
 
-/// Heap buffer of at most `u32::MAX` bytes with one free `u32` beside them.
+/// Heap buffer of at most `u32::MAX` bytes with one free `u32` beside them. Not aligned, so that an enum of it has no padding.
+#[repr(C, packed)]
 pub struct Thin(NonNull<u8>);
 
 #[derive(Clone, Copy)]

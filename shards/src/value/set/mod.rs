@@ -17,6 +17,7 @@ use super::intset::IntSet;
 use super::item::Item;
 use super::member::Chooser;
 use super::packed::Packed;
+use super::packed_box::PackedBox;
 use crate::defrag::{Mover, Progress};
 use crate::number::parse_i64;
 use crate::random::Random;
@@ -32,12 +33,12 @@ use times::TimedSet;
 pub enum Set {
     Ints(IntSet),
     Packed(Packed),
-    Table(Box<SetTable>),
+    Table(PackedBox<SetTable>),
     /// Members may expire.
-    Timed(Box<TimedSet>),
+    Timed(PackedBox<TimedSet>),
 }
 
-const _: () = assert!(size_of::<Set>() <= 16);
+const _: () = assert!(size_of::<Set>() == 9);
 
 /// The thresholds up to which a set keeps a small form, and the hash function for the members of a large set.
 pub struct SetLimits {
@@ -80,7 +81,7 @@ impl Set {
     /// The set that adding these distinct members in their order would give.
     pub fn of(members: &[Item<'_>], limits: &SetLimits) -> Self {
         let mut set = match Set::needs_table(members, limits) {
-            true => Set::Table(Box::new(SetTable::with_capacity(members.len(), limits.hasher.clone()))),
+            true => Set::Table(PackedBox::new(SetTable::with_capacity(members.len(), limits.hasher.clone()))),
             false => Set::new(),
         };
         members.iter().for_each(|&member| _ = set.add_item(member, limits));
@@ -285,8 +286,8 @@ impl Set {
         match self {
             Set::Ints(ints) => ints.defragment(mover),
             Set::Packed(packed) => packed.defragment(mover),
-            Set::Table(members) => return mover.boxed(members).defragment(from, mover),
-            Set::Timed(timed) => return mover.boxed(timed).defragment(from, mover),
+            Set::Table(members) => return members.moved(mover).defragment(from, mover),
+            Set::Timed(timed) => return timed.moved(mover).defragment(from, mover),
         }
         None
     }
@@ -333,7 +334,7 @@ impl Set {
     fn convert_to_table(&mut self, limits: &SetLimits) {
         let mut members = SetTable::with_capacity(self.len(), limits.hasher.clone());
         self.for_each(&mut |item| _ = members.add(item));
-        *self = Set::Table(Box::new(members));
+        *self = Set::Table(PackedBox::new(members));
     }
 }
 

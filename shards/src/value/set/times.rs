@@ -7,6 +7,7 @@ use super::Set;
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use crate::value::item::Item;
+use crate::value::packed_box::PackedBox;
 use crate::value::timed::Timed;
 use ahash::RandomState;
 
@@ -66,7 +67,7 @@ impl Set {
         }
         if at_ms.is_some() && self.times().is_none() {
             let members = std::mem::take(self);
-            *self = Set::Timed(Box::new(TimedSet { members, times: Timed::of_pairs(std::iter::empty()) }));
+            *self = Set::Timed(PackedBox::new(TimedSet { members, times: Timed::of_pairs(std::iter::empty()) }));
         }
         match self.times_mut() {
             Some(times) if at_ms.is_some() => {

@@ -17,6 +17,7 @@ pub use bounds::{LexBound, LexRange, ScoreRange};
 
 use super::item::Item;
 use super::packed::Packed;
+use super::packed_box::PackedBox;
 use super::scored::Scored;
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
@@ -34,10 +35,10 @@ pub struct SortedSet(Form);
 #[derive(Clone)]
 enum Form {
     Packed(Packed),
-    Tree(Box<Tree>),
+    Tree(PackedBox<Tree>),
 }
 
-const _: () = assert!(size_of::<SortedSet>() <= 16);
+const _: () = assert!(size_of::<SortedSet>() == 9);
 
 /// Bytes a packed buffer may have, whatever the thresholds say.
 const PACKED_BYTES_MAX: usize = 1 << 30;
@@ -113,7 +114,7 @@ impl SortedSet {
     /// An empty set in the form that a set of `entries` members has, the longest of `longest` bytes.
     pub fn sized(entries: usize, longest: usize, limits: &Limits) -> Self {
         if entries > limits.entries || longest > limits.value {
-            SortedSet(Form::Tree(Box::new(Tree::with_capacity(entries, limits.hasher.clone()))))
+            SortedSet(Form::Tree(PackedBox::new(Tree::with_capacity(entries, limits.hasher.clone()))))
         } else {
             SortedSet::new()
         }
@@ -247,7 +248,7 @@ impl SortedSet {
         if let Form::Packed(packed) = &self.0 {
             let mut tree = Tree::with_capacity(self.len(), hasher.clone());
             small::pairs(packed).for_each(|(member, score)| member.with_bytes(|member| tree.push_last(member, score)));
-            self.0 = Form::Tree(Box::new(tree));
+            self.0 = Form::Tree(PackedBox::new(tree));
         }
     }
 
@@ -366,7 +367,7 @@ impl SortedSet {
                 packed.defragment(mover);
                 None
             }
-            Form::Tree(tree) => mover.boxed(tree).defragment(from, mover),
+            Form::Tree(tree) => tree.moved(mover).defragment(from, mover),
         }
     }
 
