@@ -2,12 +2,14 @@
 //!
 //! Waiting comes first: a client that does not take its replies gets no further ones, and long requests are received a few at a
 //! time. A client is closed where waiting cannot bound its memory. One request or reply of the node may exceed the budget while it
-//! moves, so that every value that fits `maxmemory` can be written and read.
+//! moves, so that every value that fits `maxmemory` can be written and read. A cache [lends](loans) subscribers and transactions
+//! further room before it ends them.
 
 use super::client::Special;
 use super::connection::{Connection, STALLED_INPUT_MAX, Stall};
 use super::connections::Connections;
 use super::counters::Counters;
+use super::loans;
 use super::stalled::WaitsFor;
 use super::view::CoreView;
 use crate::exchange::ConnectionId;
@@ -60,7 +62,22 @@ pub(crate) fn lacks_input_buffer(view: &CoreView, connection: &Connection) -> bo
 
 /// Whether a client holds more than all clients may, in queued commands or in input that cannot run.
 pub(crate) fn holds_too_much(connection: &Connection, bytes: usize) -> bool {
-    bytes as u64 > budget::headroom() && is_limited(connection) && bytes as u64 > Balances::read().budget(Account::Clients)
+    bytes as u64 > budget::headroom() && is_limited(connection) && bytes as u64 > Balances::read().own_budget(Account::Clients)
+}
+
+/// Whether a transaction whose queue has `bytes` may not grow.
+pub(crate) fn queues_too_much(view: &CoreView, connection: &Connection, bytes: usize) -> bool {
+    // Nothing is evicted while it runs, so its values and its effects need their room beforehand.
+    let copies = 1 + u64::from(view.keeps_effects());
+    let has_room = || finds_room(view, connection, Balances::read().of(Account::Clients) + copies * bytes as u64);
+    bytes as u64 > budget::share(Account::Clients) && !has_room() && holds_too_much(connection, bytes)
+}
+
+/// Whether the clients' budget reaches `needed` bytes, if need be with a loan for this client's messages or transaction.
+fn finds_room(view: &CoreView, Connection { client, .. }: &Connection, needed: u64) -> bool {
+    let may_borrow = client.is_subscribed() || client.in_multi();
+    needed <= Balances::read().budget(Account::Clients)
+        || may_borrow && loans::borrow(view, Account::Clients, needed, needed + budget::share(Account::Clients))
 }
 
 /// Closes a client whose output has grown beyond the budget. True if it has.
@@ -113,8 +130,10 @@ fn has_too_much_output(view: &CoreView, connection: &Connection, piled_up: u64) 
     }
     let balances = Balances::read();
     let budget = balances.budget(Account::Clients).max(budget::headroom());
+    let needed = piled_up.min(balances.of(Account::Clients)).max(buffers);
     // A buffer grows by doubling.
-    piled_up.min(balances.of(Account::Clients)).max(buffers) > budget + 2 * largest(view, connection)
+    let tolerated = budget + 2 * largest(view, connection);
+    !finds_room(view, connection, needed) && needed > tolerated
 }
 
 /// Closes this core's stuck clients, the largest first, while they keep others waiting. Call this several times a second.
@@ -132,7 +151,7 @@ pub(crate) fn evict_stuck(view: &CoreView, connections: &mut Connections, counte
     let needed = balances.of(Account::Clients).max(2 * balances.of(Account::Shared));
     let mut excess = needed.saturating_sub(balances.budget(Account::Clients));
     for (bytes, index) in large.into_iter().rev() {
-        if excess > 0 && is_stuck(&connections[index], view.steady()) {
+        if excess > 0 && is_stuck(&connections[index], view.steady()) && !finds_room(view, &connections[index], needed) {
             evict(view, connections, counters, index);
             excess = excess.saturating_sub(bytes as u64);
         }

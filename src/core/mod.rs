@@ -22,6 +22,7 @@ pub(crate) mod io_queue;
 pub(crate) mod journal;
 pub(crate) mod layout;
 pub(crate) mod link;
+pub(crate) mod loans;
 pub(crate) mod log;
 mod output;
 pub(crate) mod pubsub;

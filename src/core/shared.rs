@@ -78,6 +78,8 @@ pub(crate) struct Evictions {
     /// Memory that cores were asked to free but have not freed yet, bytes.
     pub owed_bytes: AtomicU64,
     pub exceeded: Exceeded,
+    /// When a [loan](super::loans) has last grown, or still needed keys to be evicted.
+    pub borrowed_ms: AtomicSteadyMs,
 }
 
 /// How long memory has been above a limit: `maxmemory`, or that of fragmentation. Times are microseconds since the node's start.

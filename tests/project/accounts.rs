@@ -1,4 +1,4 @@
-//! Only data evicts data. Every other account of memory has a budget, and its own answer at it.
+//! Every account of memory has a budget, and its own answer at it. Only data, messages, transactions and scripts evict data.
 
 use crate::harness::following::{ONE, TWO, check_same};
 use crate::harness::{
@@ -38,8 +38,8 @@ fn repeat(client: &mut Client, count: usize, line: &str, bytes: usize) {
 }
 
 fn cache(program: Program, options: &[&str]) -> Server {
-    let server =
-        Server::following(program, &[&["--maxmemory-policy", "allkeys-lru", "--rdbcompression", "no"], options].concat());
+    let plain = ["--maxmemory-policy", "allkeys-lru", "--rdbcompression", "no", "--compress-when-full", "no"];
+    let server = Server::following(program, &[&plain, options].concat());
     repeat(&mut server.client(), 1000, "SET key:# @", 1000);
     server
 }
@@ -200,7 +200,8 @@ fn a_query_fails_at_its_budget_and_a_cursor_reads_any_result() {
 
 #[test]
 fn scripts_and_transactions_fail_at_their_budgets() {
-    let server = cache(TWO, &[]);
+    // No key may be evicted, so there is nothing to borrow.
+    let server = cache(TWO, &["--maxmemory-policy", "volatile-lru"]);
     let mut client = server.client();
     leave_room(&server, MB / 4);
     let script = "local t = {} for i = 1, ARGV[1] do t[i] = string.rep('x', 10000) .. i end return #t";
@@ -220,6 +221,101 @@ fn scripts_and_transactions_fail_at_their_budgets() {
     }
 }
 
+const CACHE_BYTES: i64 = 64 * MB;
+
+fn full_cache(program: Program, options: &[&str]) -> Server {
+    let limit = CACHE_BYTES.to_string();
+    let server = cache(program, &[&["--maxmemory", &limit, "--client-output-buffer-limit", "pubsub 0 0 0"], options].concat());
+    repeat(&mut server.client(), 70_000, "SET page:# @", 1000);
+    assert!(server.info_number("evicted_keys") > 0);
+    server
+}
+
+/// Work that takes so many times 10 kB. False if the node has ended it.
+type Work = fn(&Server, usize) -> bool;
+
+fn messages(server: &Server, count: usize) -> bool {
+    let mut subscriber = server.client();
+    subscriber.run("SUBSCRIBE c");
+    repeat(&mut server.client(), count, "PUBLISH c @", 10_000);
+    server.info_number("evicted_clients") == 0 && (0..count).all(|_| subscriber.reply().items()[2].bytes().len() == 10_000)
+}
+
+fn transaction(server: &Server, count: usize) -> bool {
+    let mut client = server.client();
+    let text = noise(1000);
+    ok(&mut client, "MULTI");
+    let requests =
+        Vec::from_iter((0..10 * count).map(|number| ["SET".to_owned(), format!("new:{number}"), text.clone()].to_vec()));
+    for part in requests.chunks(200) {
+        client.pipeline(part);
+    }
+    !client.run("EXEC").is_error()
+}
+
+/// The script may start again, and still writes once.
+fn script(server: &Server, count: usize) -> bool {
+    let script = "local t = {} for i = 1, ARGV[1] do t[i] = string.rep('x', 10000) .. i end return redis.call('INCR', 'runs')";
+    let reply = server.client().command(&["EVAL", script, "0", &count.to_string()]);
+    assert!(reply == Value::Integer(1) || reply.to_string().contains("not enough memory"), "{reply}");
+    !reply.is_error()
+}
+
+/// Regression: each of these worked while a cache had room, and failed once it was full.
+#[test]
+fn a_full_cache_lends_up_to_half_of_its_room_and_gets_it_back() {
+    let works: [(&str, Work, usize); 3] =
+        [("messages", messages, 2500), ("transaction", transaction, 1400), ("script", script, 2500)];
+    for program in [ONE, TWO] {
+        for (name, work, count) in works {
+            let server = full_cache(program, &[]);
+            let keys = || server.client().run("DBSIZE").integer();
+            let data_line = || clusters::field(&server.client().run("INFO memory").text(), "kvcore_memory_data").to_owned();
+            let whole_budget = format!("budget={}", CACHE_BYTES - server.info_number("used_memory_startup"));
+            let full_keys = keys();
+            let full_bytes = status_bytes(&server, "VmHWM");
+            assert!(work(&server, count), "{name} on {program:?}");
+            assert!(!work(&server, 8000), "{name} on {program:?}");
+            assert!(keys() > full_keys * 45 / 100, "{name} on {program:?}: {} of {full_keys}", keys());
+            let growth = status_bytes(&server, "VmHWM") - full_bytes;
+            assert!(growth < CACHE_BYTES / 3, "{name} on {program:?}: {growth} bytes");
+            wait_until("the loan ends", || data_line().ends_with(&whole_budget));
+            repeat(&mut server.client(), 40_000, "SET later:# @", 1000);
+            assert!(keys() > full_keys * 95 / 100, "{name} on {program:?}: {} of {full_keys}", keys());
+        }
+    }
+}
+
+#[test]
+fn a_script_that_has_started_again_leaves_a_whole_log() {
+    for program in [ONE, TWO] {
+        let mut server = full_cache(program, &["--appendonly", "yes", "--appendfsync", "always"]);
+        assert!(script(&server, 2000));
+        ok(&mut server.client(), "CONFIG SET maxmemory 0");
+        ok(&mut server.client(), "SET last 1");
+        server.kill();
+        server.start_again();
+        wait_until("it is loaded", || server.info("loading") == "0");
+        assert_eq!(server.client().run("MGET runs last").items(), [Value::bulk("1"), Value::bulk("1")]);
+    }
+}
+
+#[test]
+fn no_write_is_refused_for_a_loan_that_eviction_cannot_cover() {
+    let server = cache(TWO, &["--maxmemory-policy", "volatile-lru", "--client-output-buffer-limit", "pubsub 0 0 0"]);
+    let mut client = server.client();
+    repeat(&mut client, 20_000, "SET lasting:# @", 1000);
+    repeat(&mut client, 1000, "SET page:# @ EX 1000", 1000);
+    leave_room(&server, MB / 4);
+    let mut subscriber = server.client();
+    subscriber.run("SUBSCRIBE c");
+    wait_until("it is dropped", || {
+        repeat(&mut client, 50, "PUBLISH c @", 10_000);
+        repeat(&mut client, 8, "SET key:# @", 1000);
+        server.info_number("evicted_clients") > 0
+    });
+}
+
 #[test]
 fn clients_that_do_not_read_or_finish_are_dropped() {
     for program in [ONE, TWO] {
@@ -228,7 +324,10 @@ fn clients_that_do_not_read_or_finish_are_dropped() {
         repeat(&mut client, 800, "RPUSH list @", 10_000);
         leave_room(&server, MB / 4);
         let unfinished = encode(&["SET", "k", &noise(3_000_000)])[..20_000].to_vec();
-        for request in [encode(&words("LRANGE list 0 -1")), unfinished, encode(&words("SUBSCRIBE c"))] {
+        let range = encode(&words("LRANGE list 0 -1"));
+        let subscription = encode(&words("SUBSCRIBE c"));
+        for (request, policy) in [(range, "allkeys-lru"), (unfinished, "allkeys-lru"), (subscription, "noeviction")] {
+            ok(&mut client, &format!("CONFIG SET maxmemory-policy {policy}"));
             ok(&mut client, "CONFIG RESETSTAT");
             let mut others: Vec<_> = (0..6).map(|_| server.client()).collect();
             others.iter_mut().for_each(|other| other.send_raw(&request));

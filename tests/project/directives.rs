@@ -77,6 +77,7 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["search-max-search-results", "search-max-aggregate-results"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["search-max-prefix-expansions", "search-on-timeout"], "tests/commands/search.rs", "settings_limit_queries"),
     (&["search-cursor-max-idle", "search-index-cursor-limit"], "tests/commands/search.rs", "settings_limit_queries"),
+    (&["compress-when-full"], "tests/project/memory.rs", "a_cache_evicts_if_its_data_does_not_shrink_or_compression_is_off"),
     (&["compress-idle-ms"], "tests/project/memory.rs", "cold_values_shrink_and_hot_ones_become_plain"),
     (&["tiering-dir", "tiering-max-bytes"], "tests/durability/tiering.rs", "a_full_or_failing_tier_leaves_it_to_the_policy"),
     (&["tiering-eager"], "src/simulation/tiering.rs", "commands_transactions_and_scripts_wait_for_slow_reads"),

@@ -1,6 +1,6 @@
 //! A node gives memory back, and compresses cold values, and nobody sees a difference in the data.
 
-use crate::harness::following::{TWO, check_same};
+use crate::harness::following::{ONE, TWO, check_same};
 use crate::harness::{Client, Program, Random, Server, Value, data, free_port, http, ok, wait_for_bgsave, wait_until, words};
 
 const MB: i64 = 1 << 20;
@@ -140,4 +140,97 @@ fn files_replicas_and_other_cores_get_the_plain_bytes() {
     server.start_again();
     wait_until("it is loaded", || server.info("loading") == "0");
     assert_eq!(server.digest(), redis.digest());
+}
+
+/// Pages that take twice [`LIMIT`] in their plain form.
+const PAGES: usize = 40_000;
+const LIMIT: &str = "24mb";
+
+fn page(number: usize) -> String {
+    (4 * number..4 * number + 4).map(order).collect()
+}
+
+fn store_pages(server: &Server, line: &str, count: usize) {
+    send(&mut server.client(), (0..count).map(|number| line.replace('#', &number.to_string()).replace('@', &page(number))));
+}
+
+#[track_caller]
+fn check_within_limit(server: &Server) {
+    let counted = || server.info_number("used_memory") - server.info_number("mem_not_counted_for_evict");
+    wait_until("it fits", || counted() <= server.info_number("maxmemory"));
+    assert!(server.info_number("kvcore_compression_saved_bytes") > 15 * MB);
+    assert_eq!(server.info_number("evicted_keys"), 0);
+    assert!(server.info_number("used_memory_peak") < 34 * MB, "{}", server.info("used_memory_peak"));
+}
+
+#[test]
+fn a_node_compresses_before_it_evicts_or_refuses() {
+    let cases = [
+        ("allkeys-lru", "SET page:# @"),
+        ("allkeys-lfu", "SET {one}:# @"),
+        ("noeviction", "SET page:# @"),
+        ("noeviction", "RPUSH jobs @"),
+    ];
+    for cores in [1, 3] {
+        for (policy, line) in cases {
+            let server = Server::kvcore(cores, &["--maxmemory", LIMIT, "--maxmemory-policy", policy]);
+            store_pages(&server, line, PAGES / 4);
+            assert_eq!(server.info_number("kvcore_compression_dictionaries"), 0, "the limit is far");
+            server.client().run("FLUSHALL");
+            store_pages(&server, line, PAGES);
+            check_within_limit(&server);
+        }
+    }
+}
+
+#[test]
+fn a_replica_and_a_restart_hold_all_that_was_compressed() {
+    for (line, appendonly) in [("SET page:# @", "no"), ("SET page:# @", "yes"), ("RPUSH jobs @", "no")] {
+        let limit = ["--maxmemory", LIMIT, "--maxmemory-policy", "allkeys-lru", "--auto-aof-rewrite-percentage", "0"];
+        let mut server = Server::following(TWO, &[&limit[..], &["--appendonly", appendonly]].concat());
+        let early = Server::following(ONE, &limit);
+        early.follow(server.port);
+        early.linked();
+        for part in 0..40 {
+            // A replica that is further behind than the headroom would be dropped.
+            store_pages(&server, &line.replace('#', &format!("{part}:#")), PAGES / 40);
+            wait_until("it has caught up", || early.info("master_repl_offset") == server.info("master_repl_offset"));
+        }
+        let late = Server::following(TWO, &limit);
+        late.follow(server.port);
+        check_same(&server, &[&early, &late]);
+        check_within_limit(&early);
+        check_within_limit(&late);
+        let digest = server.digest();
+        wait_until("it is saved", || server.client().run("SAVE") == Value::ok());
+        server.kill();
+        server.start_again();
+        wait_until("it is loaded", || server.info("loading") == "0");
+        check_within_limit(&server);
+        assert_eq!(server.digest(), digest);
+    }
+}
+
+#[test]
+fn a_cache_evicts_if_its_data_does_not_shrink_or_compression_is_off() {
+    let server = Server::kvcore(2, &["--maxmemory", LIMIT, "--maxmemory-policy", "allkeys-lru", "--compress-when-full", "no"]);
+    let mut client = server.client();
+    store_pages(&server, "SET page:# @", PAGES);
+    assert!(server.info_number("evicted_keys") > 0 && server.info_number("kvcore_compressions") == 0);
+    client.run("FLUSHALL");
+    ok(&mut client, "CONFIG SET compress-when-full yes");
+    let mut random = Random::new(1);
+    for part in 0..2 * PAGES / 200 {
+        let request = |number| {
+            let noise = Vec::from_iter((0..128).flat_map(|_| random.next().to_le_bytes()));
+            vec![b"SET".to_vec(), format!("noise:{part}:{number}").into_bytes(), noise]
+        };
+        assert_eq!(client.pipeline(&Vec::from_iter((0..200).map(request))).into_iter().find(Value::is_error), None);
+    }
+    let attempts = server.info_number("kvcore_compressions");
+    assert!((1..PAGES as i64 / 5).contains(&attempts), "{attempts}");
+    wait_until("samples find the pages", || {
+        store_pages(&server, "SET page:# @", PAGES);
+        server.info_number("kvcore_compression_saved_bytes") > 15 * MB
+    });
 }

@@ -25,7 +25,7 @@ const SOCKET: &str = "socket";
 const SNAPSHOT: &str = "dump.rdb";
 /// The directives that decide how a node holds its data. `--node-config` may be a running node's file, whose other lines would
 /// make the scratch node take its ports and files, follow its primary, or evict.
-const ABOUT_DATA: &str = "cores io-backend redis-version maxmemory maxmemory-headroom compress-idle-ms tiering-* \
+const ABOUT_DATA: &str = "cores io-backend redis-version maxmemory maxmemory-headroom compress-* tiering-* \
     *-max-listpack-* set-max-intset-entries list-compress-depth hll-* bitmap-* stream-* bf-* cf-* ts-*";
 /// Those of them that hold for one node's share of the data.
 const LIMITS: [&[u8]; 2] = [b"maxmemory", b"tiering-max-bytes"];

@@ -193,6 +193,7 @@ directives! {
     active_defrag_cycle_max: u32 = 25, "active-defrag-cycle-max", number(1, 99);
     active_defrag_max_scan_fields: u64 = 1000, "active-defrag-max-scan-fields", number(1, I64_MAX);
     compress_idle_ms: u32 = 0, "compress-idle-ms", number(0, I32_MAX).own();
+    compress_when_full: bool = true, "compress-when-full", value().own();
     tiering_dir: Text = Text::default(), "tiering-dir", optional_text().own().immutable();
     tiering_max_bytes: u64 = 0, "tiering-max-bytes", memory(0, U64_MAX).own();
     tiering_eager: bool = false, "tiering-eager", value().own();

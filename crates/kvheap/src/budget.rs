@@ -3,6 +3,8 @@
 //! The data has `maxmemory`. The other accounts share the *headroom* beyond it, and each is sure of a part of that. Saves, the log
 //! and the mesh only slow writers down, so they keep to their parts. The other answers end something, so those accounts also
 //! borrow whatever nobody uses, the data's free room included. Their budgets shrink when the lenders grow.
+//!
+//! The [`BORROWERS`] can also take a *loan* of room that the data uses. It is theirs alone, and the data has to shrink by as much.
 
 use crate::account::{ACCOUNTS, Account};
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +16,9 @@ pub const UNLIMITED: u64 = 1 << 60;
 /// With less, a save or a load could not keep a disk busy.
 pub const SAVES_BYTES_MIN: u64 = 4 << 20;
 
+/// The accounts that can have a loan.
+pub const BORROWERS: [Account; 2] = [Account::Clients, Account::Scripts];
+
 static MAXMEMORY: AtomicU64 = AtomicU64::new(UNLIMITED);
 static HEADROOM: AtomicU64 = AtomicU64::new(UNLIMITED);
 static STARTUP: AtomicU64 = AtomicU64::new(0);
@@ -21,10 +26,12 @@ static STREAM: AtomicU64 = AtomicU64::new(0);
 /// `maxmemory`, or the bytes that counted against it when it was set, if those were more.
 static OVERDRAFT_BASE: AtomicU64 = AtomicU64::new(UNLIMITED);
 static TIER_MAKES_ROOM: AtomicBool = AtomicBool::new(false);
+static LOANS: [AtomicU64; ACCOUNTS] = [const { AtomicU64::new(0) }; _];
 
 /// Sets the process's limits, bytes. Either may be [`UNLIMITED`].
 pub fn set_limits(maxmemory: u64, headroom: u64) {
     if MAXMEMORY.swap(maxmemory.min(UNLIMITED), Relaxed) != maxmemory {
+        end_loans(&BORROWERS);
         OVERDRAFT_BASE.store(maxmemory.min(UNLIMITED).max(counted()), Relaxed);
     }
     HEADROOM.store(headroom.min(UNLIMITED), Relaxed);
@@ -58,14 +65,40 @@ pub fn tier_makes_room() -> bool {
     TIER_MAKES_ROOM.load(Relaxed)
 }
 
-/// The bytes that count against `maxmemory`: the data, and as in Redis the empty node.
+/// The bytes that count against `maxmemory`: the data, the loans, and as in Redis the empty node.
 pub fn counted() -> u64 {
-    Account::Data.bytes() + startup()
+    Account::Data.bytes() + startup() + lent()
+}
+
+/// The sum of the loans, bytes.
+#[inline]
+pub fn lent() -> u64 {
+    BORROWERS.into_iter().map(lent_to).sum()
+}
+
+/// An account's loan, bytes.
+#[inline]
+pub fn lent_to(account: Account) -> u64 {
+    LOANS[account as usize].load(Relaxed)
+}
+
+/// Raises the loan of one of the [`BORROWERS`] until its budget is `wanted`, or the loans are half of the data's room. False, and
+/// nothing changes, if the loan cannot grow or would leave the budget below `needed`.
+pub fn borrow(account: Account, needed: u64, wanted: u64) -> bool {
+    let loan = Balances::read().greater_loan(account, needed, wanted);
+    loan.inspect(|loan| _ = LOANS[account as usize].fetch_max(*loan, Relaxed)).is_some()
+}
+
+/// Gives the data the room back that these accounts have borrowed.
+pub fn end_loans(accounts: &[Account]) {
+    for account in accounts {
+        LOANS[*account as usize].store(0, Relaxed);
+    }
 }
 
 /// Whether the data has grown beyond its limit by half of the headroom.
 pub fn is_overdrawn() -> bool {
-    is_limited() && counted() > OVERDRAFT_BASE.load(Relaxed) + headroom() / 2
+    is_limited() && counted() > OVERDRAFT_BASE.load(Relaxed) + lent() + headroom() / 2
 }
 
 #[inline]
@@ -102,11 +135,11 @@ pub fn room(account: Account) -> u64 {
     if is_limited() { Balances::read().room(account) } else { UNLIMITED }
 }
 
-/// Whether an account has used half of its budget. What can wait or be forgotten leaves the other half to what cannot.
+/// Whether an account has used half of its own budget. What can wait or be forgotten leaves the other half to what cannot.
 pub fn is_tight(account: Account) -> bool {
     is_limited() && {
         let balances = Balances::read();
-        balances.of(account) > balances.room(account)
+        2 * balances.of(account) > balances.own_budget(account)
     }
 }
 
@@ -114,6 +147,7 @@ pub fn is_tight(account: Account) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Balances {
     bytes: [u64; ACCOUNTS],
+    loans: [u64; ACCOUNTS],
     maxmemory: u64,
     headroom: u64,
     startup: u64,
@@ -128,7 +162,8 @@ impl Balances {
         bytes[Account::Replication as usize] += in_stream;
         bytes[Account::Clients as usize] += shared - in_stream;
         bytes[Account::Shared as usize] = shared - in_stream;
-        Balances { bytes, maxmemory: MAXMEMORY.load(Relaxed), headroom: headroom(), startup: startup() }
+        let loans = LOANS.each_ref().map(|loan| loan.load(Relaxed));
+        Balances { bytes, loans, maxmemory: MAXMEMORY.load(Relaxed), headroom: headroom(), startup: startup() }
     }
 
     /// For [`Account::Shared`]: the part of the clients' account that is long strings.
@@ -141,7 +176,7 @@ impl Balances {
         Account::SHOWN.into_iter().map(|account| self.of(account)).sum()
     }
 
-    /// See [`counted`].
+    /// [`counted`], without the loans.
     pub fn counted(&self) -> u64 {
         self.of(Account::Data) + self.startup
     }
@@ -153,11 +188,13 @@ impl Balances {
 
     pub fn budget(&self, account: Account) -> u64 {
         // Data beyond its limit is about to be evicted, or is a replica's. Neither takes the headroom away.
-        let ceiling = self.maxmemory.max(self.counted()) + self.headroom;
-        let left = ceiling.saturating_sub(self.total() - self.of(account));
-        let share = share_of(self.headroom, account);
+        let loan = self.loans[account as usize];
+        let ceiling = self.data_limit().max(self.counted()) + self.headroom + loan;
+        let others = Account::SHOWN.into_iter().filter(|other| *other != account);
+        let left = ceiling.saturating_sub(others.map(|other| self.of(other).saturating_sub(self.loans[other as usize])).sum());
+        let share = share_of(self.headroom, account) + loan;
         match account {
-            Account::Data if self.maxmemory < UNLIMITED => self.maxmemory.saturating_sub(self.startup),
+            Account::Data if self.maxmemory < UNLIMITED => self.data_limit().saturating_sub(self.startup),
             Account::Data | Account::Other | Account::Shared => UNLIMITED,
             _ if self.headroom == UNLIMITED => UNLIMITED,
             Account::Saves | Account::Log | Account::Mesh => share,
@@ -167,8 +204,29 @@ impl Balances {
         }
     }
 
+    /// The budget without the account's loan.
+    pub fn own_budget(&self, account: Account) -> u64 {
+        self.budget(account) - self.loans[account as usize]
+    }
+
     pub fn room(&self, account: Account) -> u64 {
         self.budget(account).saturating_sub(self.of(account))
+    }
+
+    /// What the loans leave of `maxmemory`.
+    fn data_limit(&self) -> u64 {
+        self.maxmemory.saturating_sub(self.loans.iter().sum())
+    }
+
+    /// The loan that [`borrow`] grants.
+    fn greater_loan(&self, account: Account, needed: u64, wanted: u64) -> Option<u64> {
+        let loan = self.loans[account as usize];
+        let of_others = self.loans.iter().sum::<u64>() - loan;
+        let most = (self.maxmemory.saturating_sub(self.startup) / 2).saturating_sub(of_others);
+        // The budget has the data's free room already, so a loan of that adds nothing.
+        let useless = loan + self.data_limit().saturating_sub(self.counted());
+        let loan_for = |bytes: u64| useless + bytes.saturating_sub(self.budget(account));
+        Some(loan_for(wanted).min(most)).filter(|greater| *greater > useless && *greater >= loan_for(needed))
     }
 }
 
@@ -193,7 +251,20 @@ mod tests {
     }
 
     #[test]
-    fn no_other_account_takes_room_from_the_data() {
+    fn a_loan_is_its_borrower_s_alone_and_at_most_half_of_the_data() {
+        let mut balances = with(&[(Data, 900)]);
+        assert_eq!(balances.greater_loan(Clients, 200, 300), Some(220));
+        assert_eq!(balances.greater_loan(Clients, 580, 900), Some(500));
+        assert_eq!(balances.greater_loan(Clients, 581, 900), None);
+        assert_eq!(with(&[(Data, 400)]).greater_loan(Clients, 700, 700), None);
+        balances.loans[Clients as usize] = 220;
+        assert_eq!([Data, Clients, Replication].map(|account| balances.budget(account)), [780, 300, 80]);
+        assert_eq!(balances.own_budget(Clients), 80);
+        assert_eq!(balances.greater_loan(Scripts, 100, 900), Some(280));
+    }
+
+    #[test]
+    fn without_a_loan_no_account_takes_room_from_the_data() {
         for account in &Account::SHOWN[1..] {
             assert_eq!(with(&[(Data, 900), (*account, 5000)]).room(Data), 100);
         }

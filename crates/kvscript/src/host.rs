@@ -100,6 +100,8 @@ pub(crate) struct Host {
     pub memory_max: usize,
     /// The script that runs is held to the budget of all scripts.
     pub has_budget: bool,
+    /// The budget that would have sufficed when the script was last refused memory, bytes.
+    pub needed_budget: Option<u64>,
     /// `memory_used` after the last full collection.
     pub memory_live: usize,
     /// The settings of the global `cjson`, in Lua's memory. Null until that library is open.
@@ -172,9 +174,13 @@ pub(crate) const LOADS_TOO_LONG: &[u8] = b"ERR FUNCTION LOAD timeout";
 impl Host {
     /// Whether something of `bytes` may grow by `more` within the budget of all scripts. Looks once for each [`BUDGET_STEP_BYTES`].
     #[inline]
-    pub(crate) fn affords(&self, bytes: usize, more: usize) -> bool {
+    pub(crate) fn affords(&mut self, bytes: usize, more: usize) -> bool {
         let looks = bytes / BUDGET_STEP_BYTES != bytes.saturating_add(more) / BUDGET_STEP_BYTES && self.has_budget;
-        !looks || more as u64 <= budget::room(Account::Scripts)
+        let lacks = looks && more as u64 > budget::room(Account::Scripts);
+        if lacks {
+            self.needed_budget = Some(Account::Scripts.bytes() + more as u64);
+        }
+        !lacks
     }
 
     pub(crate) fn new(options: Options, memory_max: usize, random: Random, stack_limit: usize) -> Host {
@@ -182,6 +188,7 @@ impl Host {
             options,
             memory_used: 0,
             has_budget: false,
+            needed_budget: None,
             memory_live: 0,
             memory_max,
             json: std::ptr::null_mut(),

@@ -242,6 +242,7 @@ impl Interpreter {
         let Start { name, args, keys, resp3, reply_max, is_replayed } = start;
         let host = self.host();
         host.has_budget = !is_replayed;
+        host.needed_budget = None;
         host.may_change_state = false;
         host.name.clear();
         host.name.extend_from_slice(name);
@@ -257,6 +258,12 @@ impl Interpreter {
     #[inline(always)]
     pub fn go_on(&mut self) -> YieldReason {
         self.resume(Turn::GoOn)
+    }
+
+    /// If the budget of all scripts has refused this one memory since the last call: the budget that would have sufficed, bytes.
+    #[inline]
+    pub fn take_needed_budget(&mut self) -> Option<u64> {
+        self.host().needed_budget.take()
     }
 
     /// Makes the script end with an error when it is resumed.

@@ -112,7 +112,8 @@ fn load(s: &mut Session, random: &mut Random) {
         batch.extend([0; 9]);
         encode_record(key, value, expiry, None, Compression::None, &mut batch);
     });
-    let decoder = RecordDecoder { limits: ValueLimits::new(&s.shard.settings, s.shard.hasher.state()), train: None };
+    let decoder =
+        RecordDecoder { limits: ValueLimits::new(&s.shard.settings, s.shard.hasher.state()), train: None, plain_room: 0 };
     for record in Records::new(&batch) {
         let rules = LoadRules { keeps_expired: random.below(2) == 0, replaces: random.below(2) == 0 };
         let _may_be_a_duplicate = s.shard.load(random.below(3) as usize, &record.unwrap(), &decoder, rules, s.now);

@@ -28,6 +28,19 @@ pub struct CompressionRules {
     pub is_on: bool,
     /// Whether there is memory for making values plain.
     pub has_room: bool,
+    /// Values that are in use are compressed too.
+    pub takes_warm: bool,
+}
+
+/// What steps of a walk have found.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Survey {
+    /// Keys whose visit is complete.
+    pub keys: usize,
+    /// What compression has saved. Before the first dictionary, the length of the values that wait for it.
+    pub freed_bytes: u64,
+    /// The length of the plain values that were in use, and can be expected to shrink.
+    pub warm_bytes: u64,
 }
 
 impl Shard {
@@ -36,20 +49,29 @@ impl Shard {
         !self.is_cutting() && self.export.is_none() && !self.settings.loading
     }
 
-    /// Does a step of a walk; false at the end. Only if [`Shard::may_compress`].
-    pub fn compress_cold(&mut self, walk: &mut Walk, rules: CompressionRules) -> bool {
+    /// Does a step of a walk; false at the end. Adds to `survey`. Only if [`Shard::may_compress`].
+    pub fn compress_cold(&mut self, walk: &mut Walk, rules: CompressionRules, survey: &mut Survey) -> bool {
         let _account = Account::Data.enter();
         assert!(self.may_compress());
-        let mut visitor =
-            ColdValues { dictionaries: &mut self.dictionaries, stats: &mut self.stats, rules, train: None, work: 0 };
-        walk.step(&mut self.dbs, &mut visitor)
+        let mut visitor = ColdValues {
+            dictionaries: &mut self.dictionaries,
+            stats: &mut self.stats,
+            rules,
+            train: None,
+            work: 0,
+            survey: *survey,
+        };
+        let has_more = walk.step(&mut self.dbs, &mut visitor);
+        *survey = visitor.survey;
+        has_more
     }
 
-    /// Does a step of a walk that compresses all that the commands of a load have written; false at the end.
+    /// Does a step of a walk that compresses all that a load has left plain; false at the end.
     pub fn compress_loaded(&mut self, walk: &mut Walk, train: Train) -> bool {
         let _account = Account::Data.enter();
         let may_change = !self.is_cutting() && self.export.is_none();
-        may_change && walk.step(&mut self.dbs, &mut ColdValues::loading(&mut self.dictionaries, &mut self.stats, train))
+        let dbs = self.beside.as_mut().unwrap_or(&mut self.dbs);
+        may_change && walk.step(dbs, &mut ColdValues::loading(&mut self.dictionaries, &mut self.stats, train))
     }
 
     /// Makes one of the strings plain that have become hot, ahead of the walk; false if there is none. Only if [`Shard::may_compress`].
@@ -77,6 +99,7 @@ pub(super) struct ColdValues<'a> {
     train: Option<Train>,
     /// In bytes.
     work: usize,
+    survey: Survey,
 }
 
 /// The result of offering plain bytes for compression.
@@ -114,8 +137,12 @@ impl Visitor for ColdValues<'_> {
                     return Some(from.at(from.index + 1));
                 }
             }
-            _ => return None,
+            _ => {
+                self.survey.keys += 1;
+                return None;
+            }
         }
+        self.survey.keys += 1;
         entry.entry().set_idle(self.rules.is_on || matches!(entry.value(), Value::Compressed(_)));
         None
     }
@@ -127,7 +154,8 @@ impl Visitor for ColdValues<'_> {
 
 impl<'a> ColdValues<'a> {
     pub(crate) fn loading(dictionaries: &'a mut Dictionaries, stats: &'a mut Stats, train: Train) -> Self {
-        ColdValues { dictionaries, stats, rules: CompressionRules { is_on: true, has_room: false }, train: Some(train), work: 0 }
+        let rules = CompressionRules { is_on: true, has_room: false, takes_warm: false };
+        ColdValues { dictionaries, stats, rules, train: Some(train), work: 0, survey: Survey::default() }
     }
 
     /// Compresses the value of a new entry, if it is a string.
@@ -150,7 +178,10 @@ impl<'a> ColdValues<'a> {
         if entry.entry().is_incompressible() || plain.starts_with(b"HYLL") {
             return;
         }
-        match self.attempt(plain, is_cold) {
+        if !self.is_to_try(plain.len(), is_cold) {
+            return;
+        }
+        match self.attempt(plain) {
             Attempt::Skipped => {}
             Attempt::Failed => entry.entry().set_incompressible(),
             Attempt::Done(string) => entry.replace_value(NewValue::Object(Object::Compressed(string))),
@@ -177,8 +208,8 @@ impl<'a> ColdValues<'a> {
             return;
         }
         chunk.age = Age::Old;
-        if self.rules.is_on && (is_cold || !self.dictionaries.is_trained()) {
-            match self.attempt(chunk.read(&mut Vec::new()), is_cold) {
+        if self.is_to_try(chunk.heap_bytes().min(*COMPRESSED_LENGTHS.end()), is_cold) {
+            match self.attempt(chunk.read(&mut Vec::new())) {
                 Attempt::Skipped => {}
                 // Front coding may be better.
                 Attempt::Done(entries) if entries.heap_bytes() < chunk.heap_bytes() => chunk.set_compressed(entries),
@@ -188,10 +219,20 @@ impl<'a> ColdValues<'a> {
         }
     }
 
-    /// Compresses cold bytes. The first sample takes any, so that there is a dictionary when they have become cold.
-    fn attempt(&mut self, plain: &[u8], is_cold: bool) -> Attempt {
-        let is_trained = self.dictionaries.is_trained();
-        if !self.rules.is_on || !COMPRESSED_LENGTHS.contains(&plain.len()) || is_trained && !is_cold {
+    /// Whether a plain value of about `len` bytes gets an attempt. The first sample takes any, so that there is a dictionary when
+    /// they have become cold.
+    fn is_to_try(&mut self, len: usize, is_cold: bool) -> bool {
+        if !self.rules.is_on || !COMPRESSED_LENGTHS.contains(&len) {
+            return false;
+        }
+        if !is_cold && self.dictionaries.expects_gain() {
+            self.survey.warm_bytes += len as u64;
+        }
+        (is_cold || self.rules.takes_warm || !self.dictionaries.is_trained()) && !self.dictionaries.passes_over(len)
+    }
+
+    fn attempt(&mut self, plain: &[u8]) -> Attempt {
+        if !COMPRESSED_LENGTHS.contains(&plain.len()) {
             return Attempt::Skipped;
         }
         self.work += plain.len();
@@ -200,11 +241,14 @@ impl<'a> ColdValues<'a> {
             self.dictionaries.train_if_due(train);
         }
         if !self.dictionaries.is_trained() {
+            self.survey.freed_bytes += plain.len() as u64;
             return Attempt::Skipped;
         }
         let compressed = self.dictionaries.compress(plain);
         self.stats.compressions += 1;
         self.stats.incompressible += u64::from(compressed.is_none());
+        self.survey.freed_bytes +=
+            compressed.as_ref().map_or(0, |value| (plain.len() as u64).saturating_sub(value.stored_bytes()));
         compressed.map_or(Attempt::Failed, Attempt::Done)
     }
 

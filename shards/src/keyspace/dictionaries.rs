@@ -2,6 +2,8 @@
 //!
 //! A dictionary from a small sample is replaced once there is a sample of eight times the size. One from a full sample serves
 //! [`SERVED_BYTES`], so dictionaries follow the data, and training costs a fixed share of the work.
+//!
+//! Once [`FAILED_BYTES_MAX`] in a row have not shrunk, only samples are tried, until one shrinks.
 
 use crate::value::compressed::{Compressed, Compressor, Decompressor, Dictionary};
 use kvheap::Account;
@@ -17,6 +19,9 @@ const SERVED_BYTES: usize = 128 << 20;
 const KEPT_BYTES_MIN: u64 = 1 << 20;
 /// A load trains its first dictionary when it has left so many bytes plain.
 const LOADED_PLAIN_BYTES_MAX: usize = 128 << 10;
+const FAILED_BYTES_MAX: usize = 1 << 20;
+/// Bytes that pass untried for each byte of such a sample.
+const UNTRIED_PER_SAMPLED: usize = 255;
 
 /// Values, one after the other.
 #[derive(Default)]
@@ -52,6 +57,9 @@ pub struct Dictionaries {
     skipped: usize,
     /// The whole lengths of the values in the samples so far.
     observed: usize,
+    /// Bytes that have not shrunk since the last value that has, and bytes that pass before the next attempt.
+    failed: usize,
+    untried: usize,
 }
 
 impl Dictionaries {
@@ -129,7 +137,20 @@ impl Dictionaries {
 
     /// See [`Compressed::new`]. `None` also without a dictionary.
     pub(super) fn compress(&mut self, plain: &[u8]) -> Option<Compressed> {
-        Compressed::new(plain, self.compressor.as_deref_mut()?, self.all.last()?)
+        let compressed = Compressed::new(plain, self.compressor.as_deref_mut()?, self.all.last()?);
+        self.failed = if compressed.is_some() { 0 } else { self.failed + plain.len() };
+        self.untried = if self.expects_gain() { 0 } else { UNTRIED_PER_SAMPLED * plain.len() };
+        compressed
+    }
+
+    /// False while the data does not shrink.
+    pub(super) fn expects_gain(&self) -> bool {
+        self.failed < FAILED_BYTES_MAX
+    }
+
+    /// Whether a value of `len` bytes is to stay untried, as it is not the next sample.
+    pub(super) fn passes_over(&mut self, len: usize) -> bool {
+        self.untried.checked_sub(len).inspect(|left| self.untried = *left).is_some()
     }
 
     /// Whether a value keeps a dictionary alive that few others use.

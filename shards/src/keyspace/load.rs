@@ -57,6 +57,8 @@ pub struct RecordDecoder {
     pub limits: ValueLimits,
     /// `None`: values stay plain.
     pub train: Option<Train>,
+    /// Bytes for which the memory has room. Unless this is 0, strings and shorter lists stay plain.
+    pub plain_room: u64,
 }
 
 impl RecordDecoder {
@@ -70,11 +72,21 @@ impl RecordDecoder {
     ) -> Result<Option<OwnedEntry>, FileError> {
         let _account = Account::Data.enter();
         let mut cold = self.train.map(|train| ColdValues::loading(dictionaries, stats, train));
+        let mut room = self.plain_room;
+        let mut first_plain = 0;
         match record.entry_behind(earlier, &self.limits, &mut |list, index| {
-            cold.iter_mut().for_each(|cold| cold.loaded_chunk(list, index))
+            let Some(cold) = &mut cold else { return };
+            room = room.saturating_sub(list.stored_chunk(index).map_or(0, |chunk| chunk.heap_bytes() as u64));
+            if room == 0 {
+                for plain in std::mem::replace(&mut first_plain, index + 1)..=index {
+                    cold.loaded_chunk(list, plain);
+                }
+            }
         }) {
             Ok(mut entry) => {
-                cold.iter_mut().for_each(|cold| cold.loaded_string(&mut entry));
+                if let Some(cold) = cold.as_mut().filter(|_| self.plain_room == 0) {
+                    cold.loaded_string(&mut entry);
+                }
                 Ok(Some(entry))
             }
             Err(FileError { cause: Cause::Value(CodecError::Empty), .. }) => Ok(None),
@@ -199,7 +211,7 @@ mod tests {
     fn load(shard: &mut Shard, batch: &[u8], rules: LoadRules) -> Result<Taken, LoadFault> {
         let limits = ValueLimits::new(&shard.settings, shard.hasher.state());
         let record = Records::new(batch).next().expect("a record").expect("a sound one");
-        shard.load(1, &record, &RecordDecoder { limits, train: None }, rules, NOW)
+        shard.load(1, &record, &RecordDecoder { limits, train: None, plain_room: 0 }, rules, NOW)
     }
 
     fn shard(policy: EvictionPolicy) -> Shard {

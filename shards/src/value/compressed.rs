@@ -67,7 +67,7 @@ impl Compressed {
         new
     }
 
-    fn stored_bytes(&self) -> u64 {
+    pub(crate) fn stored_bytes(&self) -> u64 {
         (size_of::<Self>() + self.heap_bytes()) as u64
     }
 

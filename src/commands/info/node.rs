@@ -259,6 +259,7 @@ fn memory_by_use(f: &Figures, stream_bytes: u64, text: &mut String) {
         "kvcore_compressed_values" => compressed(|facts| facts.values),
         "kvcore_compressed_plain_bytes" => compressed(|facts| facts.plain_bytes),
         "kvcore_compressed_stored_bytes" => compressed(|facts| facts.stored_bytes),
+        "kvcore_compression_saved_bytes" => compressed(|facts| facts.plain_bytes.saturating_sub(facts.stored_bytes)),
         "kvcore_compression_dictionaries" => compressed(|facts| facts.dictionaries),
     );
     for account in Account::SHOWN {

@@ -7,6 +7,7 @@
 use super::rdb::unreadable;
 use super::source::Source;
 use super::{LoadError, Session};
+use crate::core::compaction::plain_room_for_loads;
 use crate::exchange::coordinator::Load;
 use crossbeam_channel::{Receiver, bounded};
 use kvheap::Account;
@@ -79,6 +80,7 @@ impl HugeValues {
         if self.is_within_stream() {
             session.flush()?;
         }
+        self.decoder.plain_room = plain_room_for_loads(&session.node.current_config());
         let mut read = Ok(());
         let decoded = reader.finish_record(&mut |chunk| read = read_chunk(session, source, chunk), |record| self.decode(record));
         read?;

@@ -11,6 +11,7 @@ use super::fatal;
 use super::repair::cut_tail;
 use super::source::Source;
 use super::{LoadError, Session};
+use crate::core::compaction::plain_room_for_loads;
 use crate::exchange::coordinator::Load;
 use crate::exchange::pieces::buffer_budget;
 use crate::observe::clock::Moment;
@@ -87,10 +88,10 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Waits until the commands so far have run and, if compression is on, the cores have compressed their values.
+    /// Waits until the commands so far have run and, if compression is called for, the cores have compressed their values.
     fn compress(&mut self) -> Result<(), LoadError> {
         self.flush()?;
-        if self.node.current_config().compress_idle_ms > 0 {
+        if plain_room_for_loads(&self.node.current_config()) == 0 {
             self.all_answer(|| Load::Compress(Box::default()))?;
             self.compressed_at_bytes = memory::counted();
         }
@@ -103,7 +104,8 @@ impl Session<'_> {
         let before = self.compressed_at_bytes;
         let budget = buffer_budget() as u64;
         let room = config.maxmemory.saturating_add(budget).checked_sub(before).map(|room| room.saturating_sub(budget));
-        config.compress_idle_ms > 0 && memory::counted() > before + (before / 4).min(room.unwrap_or(u64::MAX)).max(budget / 2)
+        plain_room_for_loads(&config) == 0
+            && memory::counted() > before + (before / 4).min(room.unwrap_or(u64::MAX)).max(budget / 2)
     }
 
     /// Reads up to the next window or time mark. False at the file's end. `earlier`: the set's segments before this one.

@@ -1,6 +1,9 @@
 //! When a core walks its shard for cold values ([`kvshard::keyspace::compression`]), and has dictionaries trained on the worker.
+//!
+//! `compress-idle-ms` asks for whole walks, with rests in between. A [`Shortage`] asks for stretches of the same walk.
 
 use super::pace::{Pace, run_slice};
+use super::shortage::{self, Shortage};
 use super::zstd;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
@@ -10,13 +13,13 @@ use crossbeam_channel::{Receiver, bounded};
 use kvconfig::Config;
 use kvconfig::values::MaxmemoryPolicy;
 use kvshard::Shard;
-use kvshard::keyspace::compression::CompressionRules;
+use kvshard::keyspace::compression::{CompressionRules, Survey};
 use kvshard::keyspace::dictionaries::{Codec, Sample};
 use kvshard::keyspace::walk::Walk;
 use std::time::Duration;
 
 /// Walks are this far apart for each key, so that those that find nothing take about 1 % of a core.
-const REST_NANOS_PER_KEY: u64 = 3000;
+pub(super) const REST_NANOS_PER_KEY: u64 = 3000;
 /// The time between the walks that make values plain after compression was switched off.
 const UNDO_REST_MS: u64 = 1000;
 
@@ -24,7 +27,12 @@ const UNDO_REST_MS: u64 = 1000;
 pub(crate) struct ColdWalk {
     /// Compression is on, or may have left values.
     is_active: bool,
-    walk: Option<Walk>,
+    /// `compress-when-full` has applied. Without its limit values stay compressed, as the machine may have no room for them.
+    has_had_limit: bool,
+    walk: Walk,
+    /// The walk is to go on to its end.
+    is_walking: bool,
+    shortage: Shortage,
     /// The walk has been making all values plain since its beginning.
     is_undoing: bool,
     /// When the last walk ended, on the core's clock, and the number of keys then.
@@ -39,59 +47,75 @@ pub(crate) struct ColdWalk {
 
 impl ColdWalk {
     #[inline]
-    pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store) {
-        self.is_active |= view.config().compress_idle_ms > 0;
-        if self.is_active && self.pace.is_due(view.time.last_stamp()) {
-            self.slice(view, store);
+    pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store, wake_all: impl Fn()) {
+        self.has_had_limit |= shortage::applies(view.config());
+        self.is_active |= self.is_on(view.config());
+        if self.is_active
+            && let Some(shard) = store.shard_mut()
+        {
+            self.shortage.follow(view, shard, wake_all);
+            if self.pace.is_due(view.time.last_stamp()) {
+                self.slice(view, shard);
+            }
+            self.shortage.publish(view, shard);
         }
     }
 
     pub(crate) fn maintain(&mut self, view: &CoreView, store: &mut Store) {
         let Some(shard) = store.shard_mut() else { return };
-        if view.config().compress_idle_ms == 0 {
+        if !self.is_on(view.config()) {
             shard.dictionaries.stop();
         }
         shard.stats.decompressions += shard.dictionaries.tidy();
-        self.has_hot = self.is_active;
+        self.has_hot = self.is_active && shard.dictionaries.facts().values > 0;
     }
 
     pub(crate) fn rest(&self, view: &CoreView, store: &Store) -> Option<Duration> {
-        let can_go_on = self.has_work() && store.shard().is_some_and(Shard::may_compress);
+        let can_go_on = store.shard().is_some_and(|shard| self.has_work(view, shard));
         can_go_on.then(|| self.pace.rest(view.time.nanos()))
     }
 
-    fn has_work(&self) -> bool {
-        self.has_hot || self.walk.is_some() && self.training.as_ref().is_none_or(|training| !training.is_empty())
+    #[inline]
+    fn is_on(&self, config: &Config) -> bool {
+        config.compress_idle_ms > 0 || self.has_had_limit && config.compress_when_full
+    }
+
+    #[inline]
+    fn has_work(&self, view: &CoreView, shard: &Shard) -> bool {
+        let wants_walk = self.is_walking || self.shortage.wants_walk(view, shard);
+        (self.has_hot || wants_walk && self.training.as_ref().is_none_or(|training| !training.is_empty())) && shard.may_compress()
     }
 
     #[inline(never)]
-    fn slice(&mut self, view: &mut CoreView, store: &mut Store) {
-        let (Some(shard), config) = (store.shard_mut(), view.config()) else { return };
+    fn slice(&mut self, view: &mut CoreView, shard: &mut Shard) {
+        let config = view.config();
         if let Some((codec, nanos)) = self.training.as_ref().and_then(|training| training.try_recv().ok()) {
             shard.dictionaries.install(codec);
             shard.stats.compression_nanos += nanos;
             self.training = None;
         }
         let rest_ms = if config.compress_idle_ms > 0 { config.compress_idle_ms.into() } else { UNDO_REST_MS };
-        if self.walk.is_none()
+        if !self.is_walking
+            && (config.compress_idle_ms > 0 || !self.is_on(config))
             && view.time.last_stamp() >= self.ended_nanos + (rest_ms * 1_000_000).max(self.keys * REST_NANOS_PER_KEY)
         {
-            self.walk = Some(Walk::default());
+            self.walk = Walk::default();
+            self.is_walking = true;
             self.is_undoing = true;
         }
-        if !self.has_work() || !shard.may_compress() {
+        if !self.has_work(view, shard) {
             return;
         }
-        let share = config.active_defrag_cycle_max;
-        let was_walking = self.walk.is_some();
+        let share = (config.active_defrag_cycle_max * if self.shortage.is_urgent() { 3 } else { 1 }).min(99);
+        let was_walking = self.is_walking;
         let mut sample = None;
-        let (_, nanos) = run_slice(&view.time, config.active_defrag_cycle_us, || self.step(shard, config, &mut sample));
+        let (_, nanos) = run_slice(&view.time, config.active_defrag_cycle_us, || self.step(view, shard, &mut sample));
         shard.stats.compression_nanos += nanos;
         // The next command must not be charged for this time.
         view.time.stamp();
         self.pace.set_share(share);
         self.pace.charge(view.time.last_stamp(), nanos);
-        if was_walking && self.walk.is_none() {
+        if was_walking && !self.is_walking {
             self.ended_nanos = view.time.last_stamp();
             self.keys = shard.key_count() as u64;
             self.is_active = !self.is_undoing;
@@ -100,18 +124,29 @@ impl ColdWalk {
     }
 
     /// True if more can be done at once.
-    fn step(&mut self, shard: &mut Shard, config: &Config, sample: &mut Option<Sample>) -> bool {
-        let rules = CompressionRules { is_on: config.compress_idle_ms > 0, has_room: has_room(config) };
+    fn step(&mut self, view: &CoreView, shard: &mut Shard, sample: &mut Option<Sample>) -> bool {
+        let config = view.config();
+        let is_short = self.shortage.wants_walk(view, shard);
+        let takes_warm = is_short && self.shortage.takes_warm(shard);
+        let rules = CompressionRules { is_on: self.is_on(config), has_room: has_room(config), takes_warm };
         if self.has_hot {
             self.has_hot = rules.has_room && shard.expand_hot();
             return true;
         }
-        if self.walk.is_none() || self.training.is_some() {
+        if !(self.is_walking || is_short) || self.training.is_some() {
             return false;
         }
         self.is_undoing &= !rules.is_on && rules.has_room;
-        self.walk.take_if(|walk| !shard.compress_cold(walk, rules));
-        *sample = shard.dictionaries.take_sample(self.walk.is_none());
+        let survey = if is_short { &mut self.shortage.survey } else { &mut Survey::default() };
+        let has_ended = !shard.compress_cold(&mut self.walk, rules, survey);
+        if has_ended {
+            self.walk = Walk::default();
+            self.is_walking = false;
+        }
+        if is_short {
+            self.shortage.note_step(view, shard);
+        }
+        *sample = shard.dictionaries.take_sample(has_ended);
         sample.is_none()
     }
 

@@ -5,6 +5,7 @@
 mod cold;
 pub(crate) mod defrag;
 mod pace;
+mod shortage;
 mod waste;
 mod zstd;
 
@@ -18,11 +19,22 @@ use kvshard::keyspace::dictionaries::Train;
 use std::sync::Mutex;
 use std::time::Duration;
 
+pub(crate) use shortage::can_make_room;
+
+/// Bytes by which the data may grow before a load has to compress it.
+pub(crate) fn plain_room_for_loads(config: &Config) -> u64 {
+    match config.compress_idle_ms {
+        0 if shortage::applies(config) => shortage::room(config),
+        0 => u64::MAX,
+        _ => 0,
+    }
+}
+
 /// How a load trains dictionaries; `None` if compression is off.
 pub(crate) fn training_for_loads(config: &Config) -> Option<Train> {
     /// A training takes several megabytes, so cores take turns.
     static TRAINING: Mutex<()> = Mutex::new(());
-    (config.compress_idle_ms > 0).then_some(|sample| {
+    (config.compress_idle_ms > 0 || shortage::applies(config)).then_some(|sample| {
         let _turn = wait::lock(&TRAINING);
         memory::map_large_c_blocks();
         zstd::train(sample)
@@ -39,8 +51,8 @@ impl Compaction {
     /// Does the slices that are due. `wake_all` makes all cores take a turn.
     #[inline]
     pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store, profiler: &mut Profiler, wake_all: impl Fn()) {
-        self.defrag.advance(view, store, profiler, wake_all);
-        self.cold.advance(view, store);
+        self.defrag.advance(view, store, profiler, &wake_all);
+        self.cold.advance(view, store, &wake_all);
     }
 
     /// Call this several times a second.

@@ -46,6 +46,8 @@ pub(crate) struct PerCore {
     pub candidate_score: AtomicU64,
     /// Memory that this core was asked to free, bytes.
     pub asked_bytes: AtomicU64,
+    /// The core expects to free memory by compression once more than so many bytes count against `maxmemory`.
+    pub compresses_above: CachePadded<AtomicU64>,
     /// In order: size of the segment, bytes not yet written, fsyncs that delayed writes (`aof_delayed_fsync`), and fsyncs in
     /// flight.
     pub log_bytes: AtomicU64,

@@ -1,6 +1,7 @@
 //! A core's copy of the node-wide state that decides whether commands run: pauses, loading, role, disk and memory.
 
 use super::CoreView;
+use crate::core::loans;
 use crate::core::session::Session;
 use crate::exchange::phase::Phase;
 use crate::observe::memory;
@@ -40,6 +41,8 @@ pub(crate) struct Conditions {
     pub monitored: bool,
     /// `maxmemory` is set.
     pub memory_limited: bool,
+    /// Scripts that need several shards wait until the room that one has borrowed is free.
+    pub scripts_await_room: bool,
     /// Writes are refused because too few replicas would receive them.
     pub lacks_replicas: bool,
     /// The node accepts writes only while its Sentinels confirm that it is the primary (`sentinel-fencing`).
@@ -146,6 +149,7 @@ impl CoreView {
             loads_briefly: phase.hides_data() && self.loads_briefly(),
             monitored: node.clients.monitors.any(),
             memory_limited,
+            scripts_await_room: memory_limited && loans::scripts_await_room(self),
             lacks_replicas: replication.lacks_replicas(),
             is_leased: self.config.sentinel_fencing,
             service,

@@ -25,7 +25,7 @@ impl Engine {
         let queued = connection.client.transaction.as_ref().map_or(0, |transaction| {
             transaction.queue_bytes + transaction.queue.len() * size_of::<(&Registered, kvshard::command::ArgsBuf)>()
         });
-        if client_budget::holds_too_much(connection, queued) {
+        if client_budget::queues_too_much(&core.view, connection, queued) {
             return self.refuse(
                 index,
                 Some(command),

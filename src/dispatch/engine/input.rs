@@ -519,7 +519,10 @@ impl Engine {
             _ => false,
         };
         if !needs_memory {
-            return verdict;
+            // Messages must not outrun the eviction that makes room for them. They are never refused.
+            let may_borrow = verdict == Verdict::Run && command.flags().has(Flags::MAY_REPLICATE) && kvheap::budget::lent() > 0;
+            let waits = may_borrow && self.host.evict(Evictor::free_memory_or_wait).is_none();
+            return if waits { Verdict::Soon } else { verdict };
         }
         // The core that gets the command in a batch frees memory itself.
         let is_batched = core.connections[index].joined.is_none() && verdict == Verdict::Run;

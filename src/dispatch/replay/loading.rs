@@ -43,6 +43,8 @@ pub(crate) const BYTES_A_TURN: usize = 256 << 10;
 pub(crate) const GROWTH_A_TURN: i64 = 1 << 20;
 /// What a step of compression counts towards that.
 const COMPRESSION_STEP_BYTES: usize = 4 << 10;
+/// Steps of compression that stand in for a batch of records.
+const COMPRESSION_STEPS: usize = 64;
 /// Number of records whose table memory is prefetched together, and the bytes at which such a group ends early.
 const GROUP: usize = 32;
 const GROUP_BYTES: usize = 8 << 10;
@@ -64,6 +66,8 @@ struct LoadState {
     rules: LoadRules,
     to: LoadTo,
     decoder: RecordDecoder,
+    /// The walk that compresses the values which were loaded while the memory had room.
+    earlier_values: Option<Walk>,
     reports: Sender<LoadReport>,
     faulty: bool,
     /// The slabs of the former data set are to go back to the system once it is freed: other threads cannot use them.
@@ -117,6 +121,10 @@ impl Loader {
         }
         if matches!(load, Load::Records { .. } | Load::Decoded { .. }) {
             self.check_tier(&core.view);
+            if self.compress_earlier_values(&core.view, &mut core.store) {
+                self.steps.push_front(load);
+                return None;
+            }
         }
         match load {
             Load::Begin(begin) => self.begin_load(core, begin),
@@ -219,6 +227,7 @@ impl Loader {
             rules,
             to,
             decoder: decoder_of(&core.view, &core.store),
+            earlier_values: None,
             reports,
             faulty: false,
             must_release,
@@ -326,6 +335,22 @@ impl Loader {
         count.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Once a load nears `maxmemory`, it compresses what it has loaded, and then all that follows. True if it has taken steps of that.
+    fn compress_earlier_values(&mut self, view: &CoreView, store: &mut Store) -> bool {
+        let Some(LoadState { decoder, earlier_values, .. }) = &mut self.begun else { return false };
+        let Some(train) = decoder.train else { return false };
+        if decoder.plain_room > 0 {
+            decoder.plain_room = compaction::plain_room_for_loads(view.config());
+            *earlier_values = (decoder.plain_room == 0).then(Walk::default);
+        }
+        let Some(walk) = earlier_values else { return false };
+        let shard = store.shard_mut().expect("looked at before every step");
+        if !(0..COMPRESSION_STEPS).all(|_| shard.compress_loaded(walk, train)) {
+            *earlier_values = None;
+        }
+        true
+    }
+
     fn compress(&mut self, view: &CoreView, store: &mut Store, mut walk: Box<Walk>) {
         let shard = store.shard_mut().expect("looked at before every step");
         if compaction::training_for_loads(view.config()).is_some_and(|train| shard.compress_loaded(&mut walk, train)) {
@@ -417,5 +442,6 @@ fn decoder_of(view: &CoreView, store: &Store) -> RecordDecoder {
     RecordDecoder {
         limits: ValueLimits::new(&shard.settings, shard.hasher.state()),
         train: compaction::training_for_loads(view.config()),
+        plain_room: compaction::plain_room_for_loads(view.config()),
     }
 }

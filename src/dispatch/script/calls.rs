@@ -8,6 +8,7 @@ use crate::core::Core;
 use crate::core::command::Action;
 use crate::core::connections::Connections;
 use crate::core::counters::Ending;
+use crate::core::loans;
 use crate::core::registry::{Plan, Registered, Run};
 use crate::core::scripts::{KEYS_AT, Program, log_line};
 use crate::core::session::Session;
@@ -21,6 +22,7 @@ use crate::dispatch::node::gather::Query;
 use crate::dispatch::workspace::{Workplace, Workspace};
 use crate::dispatch::{node, publish};
 use crate::exchange::ConnectionId;
+use kvheap::Account;
 use kvscript::{Start, YieldReason};
 use kvshard::exec::Flushed;
 use kvshard::keyspace::ClientId;
@@ -78,6 +80,12 @@ impl ScriptRunner {
             None => YieldReason::Slice,
         };
         loop {
+            if let Some(needed) = running.interpreter.take_needed_budget()
+                && running.may_start_again()
+                && loans::borrow(&host.core.view, Account::Scripts, needed, 2 * needed)
+            {
+                return Stop::Leaves;
+            }
             match step {
                 YieldReason::Ended => return Stop::Ended,
                 YieldReason::Slice => _ = host.core.view.time.stamp(),
@@ -286,6 +294,13 @@ impl ScriptRunner {
 }
 
 impl Running {
+    /// Whether the script has left no trace, and none of its client's later commands can have passed it.
+    fn may_start_again(&self) -> bool {
+        let Rules { has_written, has_published, has_state, is_in_exec, caller, .. } = &self.rules;
+        let keeps_its_place = self.program.is_confined() && caller.origin.is_some() && self.undo.is_none();
+        !(*has_written || *has_published || *has_state || *is_in_exec || keeps_its_place)
+    }
+
     /// Makes the variables in this run's interpreter the library's. The run holds all keys.
     fn keep_state(&mut self) {
         if let Program::Function { library, .. } = &self.program {

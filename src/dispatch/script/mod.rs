@@ -138,7 +138,7 @@ enum Stop {
     Asks(Box<Query>),
     /// The script needs a key of its shard that others have locked, and must restart.
     MeetsLock,
-    /// The script needs keys that its workspace lacks, and must restart.
+    /// The script needs keys that its workspace lacks, or has [borrowed](crate::core::loans) memory, and must restart.
     Leaves,
 }
 
@@ -454,6 +454,9 @@ impl ScriptRunner {
             let _unheard = shard.take_events();
             shard.stats = running.tentative.stats;
             undo.take_back(shard);
+        } else if !space.has_all_shards() {
+            // The script has only read. The keys that have expired meanwhile stay removed.
+            space.only_shard(store.shard_mut()).effects.end();
         }
         running.interpreter.abandon();
         self.cache.end_run(&running.program, running.rules.has_state, running.interpreter);

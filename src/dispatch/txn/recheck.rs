@@ -141,14 +141,15 @@ pub(super) fn is_void(connections: &Connections, body: &Body) -> bool {
     }
 }
 
-/// Whether a transaction must wait: a pause applies to its commands, or it would serve a blocked client from data that a load is
-/// replacing.
+/// Whether a transaction must wait: a pause applies to its commands, it is a script and room is being made for one, or it would serve
+/// a blocked client from data that a load is replacing.
 fn holds_back(node: Conditions, task: &Task, only_reads: bool) -> bool {
     let (Task::Client(body, group), true) = (task, node.any()) else { return false };
     let any = body.demands().any;
     let may_write = (any.any(keys::MAY_WRITE) && !only_reads) || group.as_ref().is_some_and(|group| group.may_write);
     let is_paused = node.paused.is_some_and(|writes_only| may_write || (!writes_only && any.any(keys::ON_DATA)));
-    is_paused || (matches!(body.form, Form::Retry(_)) && node.phase == Phase::Loading)
+    let awaits_room = node.scripts_await_room && body.commands.first().is_some_and(|(command, _)| command.is_script());
+    is_paused || awaits_room || (matches!(body.form, Form::Retry(_)) && node.phase == Phase::Loading)
 }
 
 impl Body {

@@ -1,4 +1,5 @@
-//! Eviction: keys are evicted while the data's [account](kvheap::account) is beyond `maxmemory`. No other account counts.
+//! Eviction: keys are evicted while the data's [account](kvheap::account) is beyond `maxmemory`. No other account counts,
+//! except for its [loan](loans).
 //!
 //! Memory usage and eviction order are both node-wide. Each shard knows its own best candidate ([`kvshard::keyspace::evict`]),
 //! and its core publishes that candidate's score. A core that needs memory compares the scores: if its own candidate is about as good as the
@@ -21,6 +22,7 @@ use crate::core::stalled::Stalled;
 use crate::core::store::Store;
 use crate::core::tiering::Tiering;
 use crate::core::view::CoreView;
+use crate::core::{compaction, loans};
 use crate::dispatch::admission::gate::OUT_OF_MEMORY;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::message::MeshRequest;
@@ -31,6 +33,7 @@ use crate::observe::memory;
 use hashbrown::HashSet;
 use kvcluster::slot_map::SlotMap;
 use kvconfig::values::MaxmemoryPolicy;
+use kvheap::budget::{self, BORROWERS};
 use kvshard::keyspace::evict::NOT_LOOKED;
 use kvshard::keyspace::slot::SlotId;
 use kvshard::{Args, Error, Flags, ShardId};
@@ -92,6 +95,8 @@ pub(crate) enum Headroom {
     /// Usage is still above the limit, but some core can evict or free something, and has been asked to if the amount is worth
     /// it.
     Coming,
+    /// Usage is above the limit, and compression is expected to change that. Nothing is evicted meanwhile.
+    Compressing,
     /// No core has anything to evict.
     Nowhere,
     /// A busy script holds this shard, and no available shard has anything to evict.
@@ -152,7 +157,7 @@ impl Evictor {
         headroom
     }
 
-    /// Like `free_memory`, for a client's command at the gate. `None`: the command must wait because cores owe too much memory. One
+    /// Like `free_memory`, for a client's command at the gate. `None`: the command must wait for compression, or because cores owe too much memory. One
     /// command is admitted whenever eviction has made up for the last, so clients neither outrun eviction nor wait for all of it.
     pub(crate) fn free_memory_or_wait(
         &mut self,
@@ -164,7 +169,7 @@ impl Evictor {
         let headroom = self.free_memory(view, store, mesh, locks);
         if headroom != Headroom::Coming || !has_backlog(view.node()) {
             self.admitted_at_bytes = None;
-            return Some(headroom);
+            return (headroom != Headroom::Compressing).then_some(headroom);
         }
         let counted = memory::counted();
         let has_gone_on = self.admitted_at_bytes.is_none_or(|before| counted < before);
@@ -192,6 +197,9 @@ impl Evictor {
         if !may_evict(view) || view.node().per_core.iter().take(view.hasher().shards().into()).all(|core| core.is_busy()) {
             return Headroom::Enough;
         }
+        if compaction::can_make_room(view) && excess_bytes(view) > 0 {
+            return Headroom::Compressing;
+        }
         let began = view.time.nanos();
         let limit_nanos = time_limit_nanos(view.config().maxmemory_eviction_tenacity);
         let headroom = loop {
@@ -201,7 +209,12 @@ impl Evictor {
             }
             let own_keys = self.keys_without_asking(view, store);
             let Some(best) = own_keys.map(|_| view.id()).or_else(|| best_core(view, store)) else {
-                break result_without_candidate(view);
+                match result_without_candidate(view) {
+                    // No write is refused for a loan.
+                    Headroom::Nowhere if budget::lent() > 0 => budget::end_loans(&BORROWERS),
+                    headroom => break headroom,
+                }
+                continue;
             };
             let due = excess.saturating_sub(view.node().evictions.owed_bytes.load(Ordering::Relaxed));
             if due == 0 || due <= LEFT_BYTES_MAX && view.node().cores > 1 {
@@ -314,8 +327,9 @@ impl Evictor {
             self.evictions_seen = evicted;
         }
         let asked_bytes = || view.own_state().asked_bytes.load(Ordering::Relaxed);
-        // A throttle ends, and the tier runs out of values or room, without a command that would ask again.
-        if asked_bytes() == 0 || view.conditions().is_throttled || (tier_can_make_room(view) && excess_bytes(view) > 0) {
+        // A throttle ends, and the tier or compression runs out of values or room, without a command that would ask again.
+        let is_room_coming = || (tier_can_make_room(view) || compaction::can_make_room(view)) && excess_bytes(view) > 0;
+        if asked_bytes() == 0 || view.conditions().is_throttled || is_room_coming() {
             return false;
         }
         let bytes = view.node().take_asked(view.id());
@@ -389,14 +403,14 @@ impl Evictor {
 /// What [`Evictor::free_memory`] would return, without evicting anything.
 pub(crate) fn forecast(view: &CoreView) -> Headroom {
     let is_above = view.conditions().memory_limited && may_evict(view) && excess_bytes(view) > 0;
-    if is_above { result_without_candidate(view) } else { Headroom::Enough }
+    if is_above && !compaction::can_make_room(view) { result_without_candidate(view) } else { Headroom::Enough }
 }
 
 /// The error for a command that needs memory. `None`: it may run.
 #[inline]
 pub(crate) fn refusal_for(node: &Node, headroom: Headroom) -> Option<Error> {
     match headroom {
-        Headroom::Enough | Headroom::Coming => None,
+        Headroom::Enough | Headroom::Coming | Headroom::Compressing => None,
         Headroom::Nowhere => Some(Error::Text(OUT_OF_MEMORY)),
         Headroom::Busy(shard) => Some(node.busy_error_of(shard)),
     }
@@ -415,8 +429,10 @@ fn excess_bytes(view: &CoreView) -> u64 {
 }
 
 /// Records that memory usage is back within the limit, or above it with eviction disabled, in case no command notices. One
-/// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale.
+/// core calls this several times a second. It evicts nothing, because the other cores' published scores may be stale. It also
+/// reviews the loans.
 pub(crate) fn check_memory(view: &CoreView) {
+    loans::review(view);
     let is_above = view.conditions().memory_limited && excess_bytes(view) > 0;
     if !is_above || view.config().maxmemory_policy == MaxmemoryPolicy::NoEviction || view.config().import_mode {
         note_excess(view.node(), is_above);

@@ -13,10 +13,10 @@
 //! [audit](crate::core::tiering::audit) has found it exhausted.
 
 use super::absent::Absent;
-use crate::core::Core;
 use crate::core::tiering::audit::Usage;
 use crate::core::tiering::{self, Tiering};
 use crate::core::view::CoreView;
+use crate::core::{Core, compaction};
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::transfer::ReturnedEntries;
@@ -69,8 +69,9 @@ pub(crate) struct Spiller {
     audit: u64,
     met_bytes: Option<u64>,
     absent: Absent,
-    /// The last answer of [`Spiller::holds_writers`], and until when it holds.
+    /// The last answer of [`Spiller::holds_writers`], for which `maxmemory`, and until when it holds.
     holds_writers: bool,
+    looked_limit: u64,
     next_look_nanos: u64,
     rung_nanos: u64,
     retried_nanos: u64,
@@ -98,26 +99,37 @@ fn must_keep_all(view: &CoreView) -> bool {
 }
 
 impl Spiller {
-    /// Whether the data is beyond `maxmemory`, and the tier will change that.
+    /// Whether the data is beyond `maxmemory`, and the tier or compression will change that.
     #[inline]
     pub(crate) fn holds_writers(&mut self, view: &CoreView) -> bool {
-        let Some(tiering) = &view.node().tiering else { return false };
-        let now = view.time.last_stamp();
-        if now >= self.next_look_nanos {
-            let limit = view.config().maxmemory;
-            let makes_room = limit > 0 && tiering.can_make_room();
-            budget::note_tier(makes_room);
-            // Otherwise each value that comes in would cost the writers an audit.
-            let tolerance = if tiering.audit.all_rest() { margin_of(limit) } else { 0 };
-            self.holds_writers = makes_room && memory::counted() > limit + tolerance;
-            self.next_look_nanos = now + LOOK_NANOS;
+        let limit = view.config().maxmemory;
+        if limit != self.looked_limit || limit > 0 && view.time.last_stamp() >= self.next_look_nanos {
+            self.look(view, limit);
         }
         self.holds_writers
+    }
+
+    #[cold]
+    fn look(&mut self, view: &CoreView, limit: u64) {
+        self.holds_writers = match &view.node().tiering {
+            Some(tiering) => {
+                let makes_room = limit > 0 && tiering.can_make_room();
+                budget::note_tier(makes_room);
+                // Otherwise each value that comes in would cost the writers an audit.
+                let tolerance = if tiering.audit.all_rest() { margin_of(limit) } else { 0 };
+                makes_room && memory::counted() > limit + tolerance
+            }
+            None => compaction::can_make_room(view) && memory::counted() > limit,
+        };
+        self.looked_limit = limit;
+        self.next_look_nanos = view.time.last_stamp() + LOOK_NANOS;
     }
 
     /// Does a slice of the sweep if one is due. True if the next one is to follow at once.
     #[inline]
     pub(crate) fn advance(&mut self, core: &mut Core, mesh: &Mesh, locks: &ShardLocks) -> bool {
+        // Otherwise the core would go on polling after its last writer has left.
+        self.holds_writers = self.holds_writers && self.holds_writers(&core.view);
         core.view.node().tiering.is_some() && self.advance_tiered(core, mesh, locks)
     }
 

@@ -4,14 +4,14 @@ use super::Walk;
 use crate::codec::lzf;
 use crate::defrag::Mover;
 use crate::family::testing::Session;
-use crate::keyspace::compression::CompressionRules;
+use crate::keyspace::compression::{CompressionRules, Survey};
 use crate::keyspace::dictionaries::CompressedFacts;
 use crate::keyspace::{Db, Value};
 use crate::random::Random;
 use crate::settings::EvictionPolicy;
 use crate::value::compressed::{Compressor, Decompressor, HOT_READS};
 
-const ON: CompressionRules = CompressionRules { is_on: true, has_room: true };
+const ON: CompressionRules = CompressionRules { is_on: true, has_room: true, takes_warm: false };
 
 struct Lzf;
 
@@ -34,7 +34,7 @@ impl Decompressor for Lzf {
 fn compress(s: &mut Session, rules: CompressionRules, walks: usize) -> u64 {
     for _ in 0..walks {
         let mut walk = Walk::default();
-        while s.shard.compress_cold(&mut walk, rules) {}
+        while s.shard.compress_cold(&mut walk, rules, &mut Survey::default()) {}
         if s.shard.dictionaries.take_sample(true).is_some() {
             s.shard.dictionaries.install((Box::new(Lzf), Box::new(Lzf)));
         }
@@ -225,7 +225,7 @@ fn dictionaries_go_with_their_last_values() {
     s.shard.dictionaries.install((Box::new(Lzf), Box::new(Lzf)));
     assert_eq!((compress(&mut s, ON, 2), s.shard.dictionaries.facts().dictionaries), (values, 1));
     s.shard.dictionaries.stop();
-    assert_eq!(compress(&mut s, CompressionRules { is_on: false, has_room: false }, 1), values);
-    compress(&mut s, CompressionRules { is_on: false, has_room: true }, 1);
+    assert_eq!(compress(&mut s, CompressionRules { is_on: false, has_room: false, ..ON }, 1), values);
+    compress(&mut s, CompressionRules { is_on: false, ..ON }, 1);
     assert!(s.shard.dictionaries.facts() == CompressedFacts::default() && dump(&s) == before);
 }
