@@ -62,7 +62,7 @@ fn they_are_evicted_or_refused_at_maxmemory_and_the_replica_agrees() {
     let mut client = primary.client();
     (0..300).for_each(|tag| assert_eq!(write_all(&mut client, tag), [""; 0]));
     let limit = primary.info_number("used_memory") - primary.info_number("mem_not_counted_for_evict");
-    ok(&mut client, &format!("CONFIG SET maxmemory {limit}"));
+    ok(&mut client, &format!("CONFIG SET maxmemory {limit} compress-when-full no"));
     // A key may be evicted between two commands that use it.
     let errors: Vec<String> = (300..900).flat_map(|tag| write_all(&mut client, tag)).collect();
     assert!(errors.iter().all(|error| error.starts_with("ERR") && error.contains("key")), "{errors:?}");

@@ -307,7 +307,7 @@ fn a_value_is_not_evicted_while_it_arrives() {
     let fill = "for i = 1, 20000 do redis.call('rpush', KEYS[1], i .. string.rep('x', 500) .. i) end";
     source.client().command(&["EVAL", fill, "1", "{la2}list"]);
     let limit = target.info_number("used_memory") + (3 << 20);
-    ok(&mut target.client(), &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru"));
+    ok(&mut target.client(), &format!("CONFIG SET maxmemory {limit} maxmemory-policy allkeys-lru compress-when-full no"));
     assert!(migrate(source, target, 0).starts_with("failed"));
     target.logs("do not fit into maxmemory");
     assert_eq!(source.client().run("LLEN {la2}list").integer(), 20_000);

@@ -19,7 +19,7 @@ fn cores_with_connections(client: &mut Client, cores: usize) -> usize {
 fn a_pipeline_evicts_no_more_than_it_adds() {
     let value = "v".repeat(4096);
     for (cores, writes) in [(1, "SET"), (2, "SET"), (8, "SET"), (4, "MSET")] {
-        let server = Server::kvcore(cores, &["--maxmemory-policy", "allkeys-lru"]);
+        let server = Server::kvcore(cores, &["--maxmemory-policy", "allkeys-lru", "--compress-when-full", "no"]);
         let mut client = server.client();
         (0..800).for_each(|key| assert_eq!(client.command(&["SET", &format!("old:{key}"), &value]), Value::ok()));
         ok(&mut client, &format!("CONFIG SET maxmemory {}", server.info_number("used_memory")));

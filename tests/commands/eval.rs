@@ -282,7 +282,7 @@ fn a_replica_applies_the_stream_after_a_busy_script() {
 /// Regression: writes waited for the busy core to evict its keys, which were the oldest.
 #[test]
 fn the_other_cores_evict_while_a_script_is_busy() {
-    let server = Server::start(TWO, &["--maxmemory", "20mb", "--maxmemory-policy", "volatile-ttl"]);
+    let server = Server::start(TWO, &["--maxmemory", "20mb", "--maxmemory-policy", "volatile-ttl", "--compress-when-full", "no"]);
     let ([here, there], mut client) = ([0, 1].map(|core| key_of(core, 2, "key")), server.client());
     let value = "x".repeat(10_000);
     let mut fill = |tag: &str, count, seconds| {

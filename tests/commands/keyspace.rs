@@ -159,7 +159,14 @@ fn limit_to_now(client: &mut Client) {
         }
         used = now;
     }
-    assert_eq!(client.run(&format!("CONFIG SET maxmemory {used}")), Value::ok());
+    limit_by_eviction(client, used);
+}
+
+/// Sets a limit that only eviction can keep.
+fn limit_by_eviction(client: &mut Client, bytes: u64) {
+    // Redis lacks the directive.
+    client.run("CONFIG SET compress-when-full no");
+    assert_eq!(client.run(&format!("CONFIG SET maxmemory {bytes}")), Value::ok());
 }
 
 /// Sends commands a few at a time, so that the memory in use is that of the keys.
@@ -277,7 +284,7 @@ fn a_lower_limit_is_reached_without_commands() {
         run_all(&mut client, 20_000, set);
         let full = counted(&mut client);
         let limit = (before + full) / 2;
-        client.run(&format!("CONFIG SET maxmemory {limit}"));
+        limit_by_eviction(&mut client, limit);
         wait_until("keys go", || counted(&mut client) < limit + 4096);
         let left = client.run("DBSIZE").integer();
         assert!((5000..15_000).contains(&left), "{program:?}: {left}");

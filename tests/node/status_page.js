@@ -368,7 +368,7 @@ async function causes() {
   await diagnosed("LATENCY", /cannot work side by side.* LMOVE .* core 0 has taken all/);
   await cured();
 
-  await node.call("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lru");
+  await node.call("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lru compress-when-full no");
   await many(10_000, (number) => ["set", number, "x".repeat(1000)]);
   for (const doctor of ["LATENCY", "MEMORY"]) await diagnosed(doctor, /Keys are evicted heavily.* Raise maxmemory/);
   await node.call("FLUSHALL");

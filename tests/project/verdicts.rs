@@ -66,7 +66,7 @@ fn memory_is_full_under_each_policy_that_finds_no_key() {
 
 #[test]
 fn a_full_cache_is_well() {
-    let (server, port) = node(&["--maxmemory", "5mb", "--maxmemory-policy", "allkeys-lru"]);
+    let (server, port) = node(&["--maxmemory", "5mb", "--maxmemory-policy", "allkeys-lru", "--compress-when-full", "no"]);
     let mut client = server.client();
     (0..50).for_each(|key| assert!(!client.run(&format!("SETRANGE {key} 200000 x")).is_error()));
     assert!(server.info_number("evicted_keys") > 0);

@@ -145,11 +145,13 @@ pub(super) fn is_void(connections: &Connections, body: &Body) -> bool {
 /// a blocked client from data that a load is replacing.
 fn holds_back(node: Conditions, task: &Task, only_reads: bool) -> bool {
     let (Task::Client(body, group), true) = (task, node.any()) else { return false };
+    if node.scripts_await_room && body.commands.first().is_some_and(|(command, _)| command.is_script()) {
+        return true;
+    }
     let any = body.demands().any;
     let may_write = (any.any(keys::MAY_WRITE) && !only_reads) || group.as_ref().is_some_and(|group| group.may_write);
     let is_paused = node.paused.is_some_and(|writes_only| may_write || (!writes_only && any.any(keys::ON_DATA)));
-    let awaits_room = node.scripts_await_room && body.commands.first().is_some_and(|(command, _)| command.is_script());
-    is_paused || awaits_room || (matches!(body.form, Form::Retry(_)) && node.phase == Phase::Loading)
+    is_paused || (matches!(body.form, Form::Retry(_)) && node.phase == Phase::Loading)
 }
 
 impl Body {
