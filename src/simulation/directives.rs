@@ -18,6 +18,8 @@ const LEFT_OUT: &[&str] = &[
     "appendonly appendfsync maxmemory maxmemory-policy save",
     // It has a line beside the commands that make long values.
     "compress-idle-ms",
+    // Simulated limits are too low for it.
+    "compress-when-full",
     // The plan chooses them.
     "merge-shards tiering-*",
     // Simulated clients have no IP address.

@@ -216,7 +216,7 @@ fn a_rolled_back_script_leaves_no_trace_in_a_save_or_on_a_replica() {
     ok(&mut client, "CONFIG SET rdb-key-save-delay 3000");
     assert!(!client.run("BGSAVE").is_error());
     wait_until("the save", || server.info("current_save_keys_processed") != "0");
-    ok(&mut client, "CONFIG SET maxmemory 4mb");
+    ok(&mut client, "CONFIG SET maxmemory 4mb compress-when-full no");
     wait_until("an eviction", || server.info_number("evicted_keys") > 0);
     for job in 0..20 {
         // Each is a new script, which is not yet known to leave its shard.
