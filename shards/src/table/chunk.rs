@@ -7,9 +7,10 @@
 //! byte 16 … 127  14 words
 //! ```
 
-use super::FLAG;
 use crate::random::Random;
 
+/// Bit of a payload by which a table that counts it finds an element among many others.
+pub const FLAG: u64 = 1;
 /// Words in a chunk.
 pub(crate) const SLOTS: usize = 14;
 const OVERFLOW: usize = 14;

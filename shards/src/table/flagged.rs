@@ -5,12 +5,9 @@
 //! directory, and only chunks with flagged elements are read. This takes 16 bytes for each entry of the directory.
 
 use super::page::Page;
-use super::{Cursor, DEPTH_MAX, Node, Table};
+use super::{Cursor, DEPTH_MAX, FLAG, Node, Table};
 use crate::defrag::Mover;
 use crate::random::Random;
-
-/// Bit of a payload. It has this meaning only in a table that [counts](Table::counting) it.
-pub const FLAG: u64 = 1;
 
 /// The flagged elements below each branch. Branch 1 is the whole table, and the halves of branch `n` are `2n` and `2n + 1`. Branches
 /// below a page are 0. Empty if the table does not count.

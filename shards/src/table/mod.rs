@@ -28,10 +28,10 @@ mod page;
 mod pointers;
 
 use crate::defrag::Mover;
+pub use chunk::FLAG;
 pub use cursor::Cursor;
 use cursor::last_position;
 use flagged::Counts;
-pub use flagged::FLAG;
 use page::Page;
 pub use page::{PAGE_MAX, prefetch, prefetch_to_write};
 pub use pointers::{Pointer, PointerTable};
