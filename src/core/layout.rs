@@ -26,6 +26,8 @@ pub(crate) struct Workload {
     pub commands: f64,
     /// The batches that the commands of a turn make for split shards, at most one for each home.
     pub visits: f64,
+    /// Those of them that are a script outside a pipeline. It wakes its core, as no other can run Lua for that one.
+    pub wakes: f64,
     /// See [`Counters::entangled`](super::counters::Counters::entangled) and the fields that follow it; `exclusive` is in seconds.
     pub entangled: f64,
     pub participants: f64,
@@ -93,6 +95,7 @@ impl Workload {
         Workload {
             commands: combine(self.commands, other.commands),
             visits: combine(self.visits, other.visits),
+            wakes: combine(self.wakes, other.wakes),
             entangled: combine(self.entangled, other.entangled),
             executing: combine(self.executing, other.executing),
             cpu: combine(self.cpu, other.cpu),

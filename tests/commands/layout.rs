@@ -17,7 +17,7 @@ fn lasting_entanglement_or_light_traffic_merges_the_shards() {
     let server = Server::kvcore(4, &["--appendonly", "yes", "--merge-shards", "auto"]);
     let mut client = server.client();
     let lmove = format!("LMOVE {} {} LEFT RIGHT", key_of(1, 4, "from"), key_of(2, 4, "to"));
-    for (line, count) in [(lmove.as_str(), 200), ("GET key", 1)] {
+    for (line, count) in [(lmove.as_str(), 200), ("GET key", 1), ("EVAL \"return redis.call('incr', KEYS[1])\" 1 n", 1)] {
         wait_until("the merge", || {
             (0..20).all(|_| run_all(&mut client, vec![line.to_owned(); count]).len() == count) && server.is_merged()
         });
@@ -56,9 +56,9 @@ fn only_work_on_several_cores_keys_is_entangled_in_either_layout() {
     };
     for _ in 0..2 {
         let script = "EVAL return(redis.call('incr',ARGV[1])) 1 #a #n";
-        assert_eq!(entangled(&["SET #a 1", "SET %a 1", "MGET #a %a", "MSET #a 1 %b 2", script, "RENAME #a #b"]), 0);
+        assert_eq!(entangled(&["SET #a 1", "SET %a 1", "MGET #a %a", "MSET #a 1 #b 2", script, "RENAME #a #b"]), 0);
         assert_eq!(entangled(&["WATCH #a", "MULTI", "INCR #b", "EXEC"]), 0);
-        assert_eq!(entangled(&["SET #a 1", "RENAME #a %a", "WATCH #a", "MULTI", "INCR %b", "EXEC"]), 2);
+        assert_eq!(entangled(&["MSET #a 1 %a 2", "RENAME #a %a", "WATCH #a", "MULTI", "INCR %b", "EXEC"]), 3);
         assert_eq!(entangled(&["EVAL return(redis.call('decr',ARGV[1])) 1 #a %n"]), 1);
         server.switch_layout();
     }

@@ -16,7 +16,7 @@ const ORIGIN_NANOS: u64 = 1_500;
 /// A script's core costs as much as that of so many commands, as the script keeps copies of what it changes.
 const SCRIPT_WEIGHT: u64 = 3;
 /// A connection that waits for a script before it goes on costs as much as so many cores of a command.
-const WAIT_WEIGHT: u64 = 4;
+const WAIT_WEIGHT: u64 = 8;
 
 /// Counts a command that may have several keys, or the transaction that EXEC is about to run.
 #[inline]
@@ -37,13 +37,13 @@ pub(crate) fn count(
                 footprint.add(view, command, args.args(), uses);
             }
         }
-        None if command.plan == Plan::Keys && command.spec.fragments.is_none() => {
+        None if command.plan == Plan::Keys && (command.spec.fragments.is_none() || is_kept(view, command)) => {
             footprint.add(view, command, args, uses);
         }
         None => return,
     }
     let participants = u64::from(footprint.homes.count_ones());
-    if participants > 1 && footprint.needs_locks {
+    if participants > 1 && (footprint.needs_locks || footprint.is_kept) {
         counters.note_entangled(if command.is_script() { SCRIPT_WEIGHT * participants } else { participants });
         // All transactions of a primary's stream have one origin core.
         counters.exclusive_nanos += if client.id() == ClientId::PRIMARY { participants * ORIGIN_NANOS } else { 0 };
@@ -63,6 +63,8 @@ struct Footprint {
     /// A bit for each home, modulo 64.
     homes: u64,
     needs_locks: bool,
+    /// It writes, and its fragments have to be joined for the log or the stream.
+    is_kept: bool,
 }
 
 impl Footprint {
@@ -76,7 +78,12 @@ impl Footprint {
         };
         self.homes |= homes;
         self.needs_locks |= homes.count_ones() > 1 && command.spec.fragments.is_none();
+        self.is_kept |= is_kept(view, command);
     }
+}
+
+fn is_kept(view: &CoreView, command: &Registered) -> bool {
+    command.flags().has(Flags::WRITE) && view.keeps_effects() && !view.node().replication.is_replica()
 }
 
 fn homes_of<'a>(view: &CoreView, keys: impl Iterator<Item = &'a [u8]>) -> u64 {

@@ -46,8 +46,10 @@ pub(crate) struct Switcher {
     measured_nanos: u64,
     /// For how long it has slept since.
     slept_nanos: u64,
-    /// See [`Workload::visits`]; in all, and in this turn.
+    /// See [`Workload::visits`] and [`Workload::wakes`].
     visits: u64,
+    wakes: u64,
+    /// The visits of this turn, which are not in `visits` yet.
     turn_visits: usize,
     policy: Policy,
     /// What the policy has chosen.
@@ -67,7 +69,8 @@ impl Switcher {
             return;
         }
         self.measured_nanos = view.time.last_stamp();
-        let before = std::mem::replace(&mut self.totals, totals(&core.counters, self.visits));
+        let totals = Workload { visits: self.visits as f64, wakes: self.wakes as f64, ..totals(&core.counters) };
+        let before = std::mem::replace(&mut self.totals, totals);
         let rates = self.totals.combined(&before, |now, before| (now - before).max(0.0) * 1e9 / passed as f64);
         // The clock of a command runs on while other threads have the CPU.
         let awake = 1.0 - std::mem::take(&mut self.slept_nanos) as f64 / passed as f64;
@@ -98,7 +101,12 @@ impl Switcher {
     #[inline]
     pub(crate) fn note_commands(&mut self, view: &CoreView, commands: impl Iterator<Item = &'static Registered>) {
         let unvisited = usize::from(view.hasher().homes()) - self.turn_visits;
-        self.turn_visits += commands.filter(|command| command.plan != Plan::Node).take(unvisited).count();
+        let mut on_keys = commands.filter(|command| command.plan != Plan::Node);
+        if let Some(first) = on_keys.next().filter(|_| unvisited > 0) {
+            let others = on_keys.take(unvisited).count();
+            self.turn_visits += unvisited.min(1 + others);
+            self.wakes += u64::from(first.is_script() && others == 0);
+        }
     }
 
     #[inline]
@@ -187,14 +195,14 @@ fn is_possible(view: &CoreView, store: &Store) -> bool {
     node.cores > 1 && !view.config().core_ports && is_serving && !is_copying && !is_held_up
 }
 
-fn totals(counters: &Counters, visits: u64) -> Workload {
+fn totals(counters: &Counters) -> Workload {
     Workload {
-        visits: visits as f64,
         commands: counters.commands_processed as f64,
         entangled: counters.entangled as f64,
         participants: counters.participants as f64,
         exclusive: counters.exclusive_nanos as f64 / 1e9,
         executing: counters.commands_nanos() as f64 / 1e9,
         cpu: thread_cpu_nanos() as f64 / 1e9,
+        ..Workload::default()
     }
 }

@@ -17,6 +17,8 @@ const COMMAND_SECONDS: f64 = 0.3e-6;
 const PARTICIPANT_SECONDS: f64 = 1.5e-6;
 /// What a batch for another shard takes, however few its commands are.
 const VISIT_SECONDS: f64 = 3e-6;
+/// What it takes in addition if that shard's core has to wake up, and the sender again for the answer.
+const WAKE_SECONDS: f64 = 20e-6;
 /// For how long work that holds all shards keeps the cores from other work, relative to its own time.
 const EXCLUSIVE_FACTOR: f64 = 1.5;
 /// The part of a split core's time that is left beside the exchange of ordinary commands.
@@ -82,7 +84,8 @@ impl Measurement {
 
     /// What split shards add to the work, apart from scripts that hold them all.
     fn overhead_seconds(&self) -> f64 {
-        self.workload.participants * PARTICIPANT_SECONDS + self.workload.visits * VISIT_SECONDS
+        let Workload { participants, visits, wakes, .. } = self.workload;
+        participants * PARTICIPANT_SECONDS + visits * VISIT_SECONDS + wakes * WAKE_SECONDS
     }
 
     /// What the commands would take on one core.
@@ -106,6 +109,7 @@ mod tests {
     const GET: Workload = Workload {
         commands: 1.0,
         visits: 0.0,
+        wakes: 0.0,
         executing: 0.1e-6,
         entangled: 0.0,
         participants: 0.0,
@@ -149,7 +153,10 @@ mod tests {
     #[test]
     fn light_traffic_is_merged_until_a_load_fills_the_first_core() {
         assert_eq!(switches(8, &[(&[(LONE_GET, 50.0)], 600)]), [0; 0]);
-        assert_eq!(switches(8, &[(&[(LONE_GET, 1e4)], 600)]), [3]);
+        let script = Workload { executing: 20e-6, wakes: 1.0, cpu: 60e-6, ..LONE_GET };
+        for request in [LONE_GET, script] {
+            assert_eq!(switches(8, &[(&[(request, 1e4)], 600)]), [3]);
+        }
         for cpus in [2, 8] {
             assert_eq!(switches(cpus, &[(&[(LONE_GET, 1e4)], 20), (&[(LONE_GET, 1e4), (GET, 2.3e6)], 600)]), [3, 23]);
         }
