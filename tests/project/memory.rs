@@ -218,6 +218,16 @@ fn a_node_compresses_before_it_evicts_or_refuses() {
 }
 
 #[test]
+fn short_values_are_compressed_only_instead_of_refusing_writes() {
+    for (policy, compresses) in [("allkeys-lru", false), ("noeviction", true)] {
+        let server = Server::kvcore(2, &["--maxmemory", LIMIT, "--maxmemory-policy", policy]);
+        send(&mut server.client(), (0..120_000).map(|number| format!("SET key:{number} {}", format!("{number:08}").repeat(30))));
+        assert_eq!(server.info_number("kvcore_compressions") > 0, compresses);
+        assert_eq!(server.info_number("evicted_keys") == 0, compresses);
+    }
+}
+
+#[test]
 fn a_replica_and_a_restart_hold_all_that_was_compressed() {
     for (line, appendonly) in [("SET page:# @", "no"), ("SET page:# @", "yes"), ("RPUSH jobs @", "no")] {
         let limit = ["--maxmemory", LIMIT, "--maxmemory-policy", "allkeys-lru", "--auto-aof-rewrite-percentage", "0"];

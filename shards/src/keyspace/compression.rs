@@ -30,6 +30,8 @@ pub struct CompressionRules {
     pub has_room: bool,
     /// Values that are in use are compressed too.
     pub takes_warm: bool,
+    /// Shorter values stay plain, bytes.
+    pub len_min: usize,
 }
 
 /// What steps of a walk have found.
@@ -154,7 +156,7 @@ impl Visitor for ColdValues<'_> {
 
 impl<'a> ColdValues<'a> {
     pub(crate) fn loading(dictionaries: &'a mut Dictionaries, stats: &'a mut Stats, train: Train) -> Self {
-        let rules = CompressionRules { is_on: true, has_room: false, takes_warm: false };
+        let rules = CompressionRules { is_on: true, has_room: false, takes_warm: false, len_min: 0 };
         ColdValues { dictionaries, stats, rules, train: Some(train), work: 0, survey: Survey::default() }
     }
 
@@ -222,7 +224,7 @@ impl<'a> ColdValues<'a> {
     /// Whether a plain value of about `len` bytes gets an attempt. The first sample takes any, so that there is a dictionary when
     /// they have become cold.
     fn is_to_try(&mut self, len: usize, is_cold: bool) -> bool {
-        if !self.rules.is_on || !COMPRESSED_LENGTHS.contains(&len) {
+        if !self.rules.is_on || len < self.rules.len_min || !COMPRESSED_LENGTHS.contains(&len) {
             return false;
         }
         if !is_cold && self.dictionaries.expects_gain() {

@@ -128,7 +128,8 @@ impl ColdWalk {
         let config = view.config();
         let is_short = self.shortage.wants_walk(view, shard);
         let takes_warm = is_short && self.shortage.takes_warm(shard);
-        let rules = CompressionRules { is_on: self.is_on(config), has_room: has_room(config), takes_warm };
+        let len_min = if config.compress_idle_ms == 0 { self.shortage.len_min(shard) } else { 0 };
+        let rules = CompressionRules { is_on: self.is_on(config), has_room: has_room(config), takes_warm, len_min };
         if self.has_hot {
             self.has_hot = rules.has_room && shard.expand_hot();
             return true;

@@ -21,6 +21,9 @@ const NEAR_PART: u64 = 8;
 const FULL_PART: u64 = 64;
 const LOOK_NANOS: u64 = 1_000_000;
 
+/// Compressing a shorter value takes several times as long as writing it, and saves little beside its key.
+const WORTHWHILE_BYTES_MIN: usize = 256;
+
 const STRETCH_KEYS: usize = 8192;
 /// A stretch is good if it frees this part of its keys' memory, and barren if it frees less than the second.
 const GOOD_PART: u64 = 32;
@@ -133,6 +136,11 @@ impl Shortage {
     /// Whether the walk is to compress values in use too.
     pub(super) fn takes_warm(&self, shard: &Shard) -> bool {
         self.is_thorough(shard) || self.is_full && self.is_crowded
+    }
+
+    /// The length from which values are compressed. Any saving counts before a write is refused.
+    pub(super) fn len_min(&self, shard: &Shard) -> usize {
+        if self.is_thorough(shard) { 0 } else { WORTHWHILE_BYTES_MIN }
     }
 
     /// A sample may miss a few long lists. That is too little to refuse a write, so the stretch then covers the whole shard.

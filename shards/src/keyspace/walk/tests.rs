@@ -11,7 +11,7 @@ use crate::random::Random;
 use crate::settings::EvictionPolicy;
 use crate::value::compressed::{Compressor, Decompressor, HOT_READS};
 
-const ON: CompressionRules = CompressionRules { is_on: true, has_room: true, takes_warm: false };
+const ON: CompressionRules = CompressionRules { is_on: true, has_room: true, takes_warm: false, len_min: 0 };
 
 struct Lzf;
 
