@@ -137,7 +137,7 @@ mod tests {
                 is_first_full: false,
                 tracked_keys: 0,
             };
-            now.is_first_full = now.work_seconds() >= 0.9;
+            now.is_first_full = now.work_seconds() >= 0.85;
             switches.extend(policy.wants_switch(&now).then_some(tenth));
         }
         switches
