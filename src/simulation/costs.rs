@@ -141,15 +141,3 @@ fn work_on_one_key_or_channel_visits_one_core() {
         }
     }
 }
-
-#[test]
-fn scripts_that_make_keys_with_their_hash_tag_travel_together() {
-    let messages = |key: &str| {
-        let lines =
-            ["a", "b", "c", "d"].map(|queue| format!("EVAL \"redis.call('incr', {key})\" 1 {{{queue}?}} {{{queue}?}}:job:"));
-        cost(2, MergeShards::No, &lines.each_ref().map(String::as_str)).messages
-    };
-    let declared = messages("KEYS[1]");
-    assert_eq!(messages("ARGV[1] .. 7"), declared);
-    assert!(messages("unpack(ARGV)") > declared);
-}

@@ -100,6 +100,20 @@ fn a_round_takes_two_messages_for_each_other_shard_and_reuses_its_buffers() {
 }
 
 #[test]
+fn scripts_that_make_keys_with_their_hash_tag_share_a_round() {
+    let messages = |key: &str| {
+        let (mut cores, [client, _]) = serving::<2>();
+        let tag = format!("{{{}}}", key_on(&cores, 1, 'q'));
+        send(&mut cores, client, &vec![format!("EVAL return(redis.call('incr',{key})) 1 {tag} {tag}:job:"); 4]);
+        work(&mut cores);
+        assert_eq!(replies(&mut cores, client), ":1 :2 :3 :4 ");
+        simulated::set(None);
+        cores.iter().map(|engine| engine.host.core.counters.mesh.messages).sum::<u64>()
+    };
+    assert_eq!(["KEYS[1]", "ARGV[1]..7", "unpack(ARGV)"].map(messages), [2, 2, 8]);
+}
+
+#[test]
 fn a_run_waits_only_for_its_own_shards() {
     let (mut cores, [first, second]) = serving::<3>();
     let [near, far] = [1, 2].map(|core| key_on(&cores, core, 'k'));
