@@ -6,6 +6,9 @@
 //!                          │ lag catch up  │ sweep       │
 //! ```
 //!
+//! What the other accounts take beyond the headroom counts as data here, as reads and replies of long values cannot keep to their
+//! budgets. That stores more values, but neither holds writers nor evicts.
+//!
 //! The sweeps of all cores keep pace with the foremost, so a value stays as long on an idle core as on a busy one.
 //!
 //! A core whose last revolution has found next to nothing rests. While all cores do, cold values return to the tier right after their
@@ -23,7 +26,7 @@ use crate::dispatch::mesh::transfer::ReturnedEntries;
 use crate::dispatch::outlook::Outlook;
 use crate::dispatch::queue::ShardLocks;
 use crate::observe::memory;
-use kvheap::budget;
+use kvheap::budget::{self, Balances};
 use kvshard::keyspace::KeyName;
 use kvshard::keyspace::spill::{Sweep, Taking};
 use kvshard::tier::{Fetches, Limits, Promotion, Room, margin_of};
@@ -35,6 +38,8 @@ use std::time::Duration;
 const SPARE_PART: u64 = 8;
 /// The reads of all cores together may hold this part of `maxmemory`.
 const READ_PART: u64 = 16;
+/// The data gives up at most this part of `maxmemory` for the other accounts.
+const EXCESS_PART: u64 = 4;
 /// A revolution of a sweep, and the lag from which a core catches up, in the unit of [`Tiering::hand`].
 const REVOLUTION: u64 = 1 << 32;
 const LAG_MAX: u64 = REVOLUTION / 8;
@@ -73,6 +78,9 @@ pub(crate) struct Spiller {
     holds_writers: bool,
     looked_limit: u64,
     next_look_nanos: u64,
+    /// See [`Spiller::excess_bytes`], and until when it holds.
+    excess_bytes: u64,
+    next_balance_nanos: u64,
     rung_nanos: u64,
     retried_nanos: u64,
     /// What the first core has last told the tier.
@@ -141,7 +149,9 @@ impl Spiller {
         if let Some(shard) = store.shard_mut() {
             shard.write_back_but(|key| locks.is_wanted(key));
         }
-        let usage @ Usage { used, limit, .. } = tiering.usage(view.config());
+        let usage @ Usage { limit, .. } = tiering.usage(view.config());
+        let excess = self.excess_bytes(view);
+        let used = usage.used + excess;
         if tiering.audit.observe(usage) {
             mesh.ring_all();
         }
@@ -177,7 +187,7 @@ impl Spiller {
             mesh.ring_all();
         }
         let now = view.time.nanos();
-        if used > limit {
+        if usage.used > limit {
             self.next_look_nanos = 0;
         }
         if self.holds_writers(view) && now >= self.rung_nanos + POLL_NANOS {
@@ -195,7 +205,7 @@ impl Spiller {
             let mark = if spiller.progress + LAG_MAX < hand { low } else { limit - margin };
             let is_awake = now >= spiller.pause_ends_nanos;
             let is_audited = spiller.met_bytes.is_some() && !spiller.absent.has_gone_round();
-            is_audited || (is_eager && !spiller.is_swept) || (is_awake && memory::counted() > mark)
+            is_audited || (is_eager && !spiller.is_swept) || (is_awake && memory::counted() + excess > mark)
         };
         let Some(shard) = store.shard_mut().filter(|_| is_due(self) && tiering.tier.room() == Room::Enough) else { return false };
         let has_more = loop {
@@ -212,6 +222,17 @@ impl Spiller {
         self.revolution_nanos += view.time.stamp() - now;
         self.next_look_nanos = 0;
         has_more || (self.met_bytes.is_some() && self.absent.are_all_met())
+    }
+
+    /// The bytes by which the accounts other than the data exceed the headroom.
+    fn excess_bytes(&mut self, view: &CoreView) -> u64 {
+        if view.time.last_stamp() >= self.next_balance_nanos {
+            let balances = Balances::read();
+            let excess = balances.total().saturating_sub(balances.counted() + budget::headroom() + budget::lent());
+            self.excess_bytes = excess.min(view.config().maxmemory / EXCESS_PART);
+            self.next_balance_nanos = view.time.last_stamp() + POLL_NANOS;
+        }
+        self.excess_bytes
     }
 
     fn follow(&mut self, view: &CoreView, tiering: &Tiering) {
