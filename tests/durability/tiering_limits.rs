@@ -122,6 +122,21 @@ fn one_command_gets_many_cold_values_or_a_clear_error() {
 }
 
 #[test]
+fn values_make_room_for_what_clients_take_beyond_the_headroom() {
+    const MB: i64 = 1 << 20;
+    let server = tiered(TWO, &["--maxmemory", "48mb", "--maxmemory-headroom", "8mb", "--maxmemory-policy", "allkeys-lru"]);
+    fill(&server, "SET KEY VALUE");
+    assert!(server.info_number("used_memory") > 45 * MB);
+    let mut sender = server.client();
+    sender.send_raw(format!("*3\r\n$3\r\nSET\r\n$4\r\nlong\r\n${}\r\n{}", 16 * MB, "v".repeat(15 << 20)).as_bytes());
+    wait_until("the request is in memory", || server.info_number("used_memory_peak") > 55 * MB);
+    wait_until("values have made room", || server.info_number("used_memory") < 57 * MB);
+    sender.send_raw(format!("{}\r\n", "v".repeat(1 << 20)).as_bytes());
+    assert_eq!(sender.reply(), Value::ok());
+    assert_eq!(server.client().run("DBSIZE").integer(), KEYS as i64 + 1);
+}
+
+#[test]
 fn queues_are_drained_while_the_tier_is_full() {
     let server = tiered(TWO, &["--tiering-max-bytes", "40mb"]);
     let mut client = server.client();
