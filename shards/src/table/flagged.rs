@@ -1,25 +1,27 @@
 //! Finds the elements whose payloads have the bit [`FLAG`], at a cost that does not depend on the number of other elements.
 //!
-//! Splits make the pages the leaves of a binary tree. A table counts the flagged elements below each *branch* of that tree, and a
-//! page has a bit for each chunk with one. So the page with the n-th flagged element is found in a step for each bit of the
-//! directory, and only chunks with flagged elements are read. This takes 16 bytes for each entry of the directory.
+//! A table counts the flagged elements of each page, and sums these counts in a binary tree. A page has a bit for each chunk with one.
+//! So the page with the n-th flagged element is found in a step for each level of the tree, and only chunks with flagged elements are
+//! read. This takes 16 to 64 bytes for each page. The pages count in the order of their indexes, and not of their positions: one
+//! slot with many keys makes the directory large, but adds few pages.
 
 use super::page::Page;
 use super::{Cursor, DEPTH_MAX, FLAG, Node, Table};
 use crate::defrag::Mover;
 use crate::random::Random;
 
-/// The flagged elements below each branch. Branch 1 is the whole table, and the halves of branch `n` are `2n` and `2n + 1`. Branches
-/// below a page are 0. Empty if the table does not count.
+/// The flagged elements below each branch. Branch 1 is the whole table, and the halves of branch `n` are `2n` and `2n + 1`. The second
+/// half of the branches are the pages, followed by zeros up to a power of two. Empty if the table does not count.
 #[derive(Default)]
 pub(super) struct Counts(Vec<usize>);
 
 impl Counts {
-    /// The counts of a table whose pages all have the same depth, from those of the pages.
+    /// The counts of a table, from those of its pages.
     pub(super) fn of(pages: &[usize]) -> Self {
-        let mut counts = vec![0; 2 * pages.len()];
-        counts[pages.len()..].copy_from_slice(pages);
-        for branch in (1..pages.len()).rev() {
+        let leaves = pages.len().next_power_of_two();
+        let mut counts = vec![0; 2 * leaves];
+        counts[leaves..][..pages.len()].copy_from_slice(pages);
+        for branch in (1..leaves).rev() {
             counts[branch] = counts[2 * branch] + counts[2 * branch + 1];
         }
         Counts(counts)
@@ -40,63 +42,69 @@ impl Counts {
 
     /// Adds `change` to the count of a page, if the payload is flagged.
     #[inline]
-    pub(super) fn add(&mut self, node: &Node, payload: u64, change: isize) {
+    pub(super) fn add(&mut self, index: usize, payload: u64, change: isize) {
         if payload & FLAG != 0 && !self.0.is_empty() {
-            let branch = node.branch();
-            for height in 0..=node.depth {
-                let count = &mut self.0[branch >> height];
-                *count = count.wrapping_add_signed(change);
+            for branch in self.path(index) {
+                self.0[branch] = self.0[branch].wrapping_add_signed(change);
             }
         }
     }
 
-    /// Follows the directory to a new depth.
-    pub(super) fn resize(&mut self, depth: u8) {
-        if !self.0.is_empty() {
-            self.0.resize(2 << depth, 0);
-            self.0.shrink_to_fit();
+    /// To be called when the page `index` has been split into itself and the last of `pages`.
+    pub(super) fn split(&mut self, index: usize, pages: &[Node]) {
+        if self.0.is_empty() {
+            return;
+        }
+        let last = pages.len() - 1;
+        if last == self.leaves() {
+            *self = Counts::of(&[&self.0[last..], &[0]].concat());
+        }
+        self.transfer(index, last, pages[last].page.flagged().count());
+    }
+
+    /// To be called when the page `gap` has joined the page `kept`, and the page `last` has taken its index.
+    pub(super) fn merge(&mut self, kept: usize, gap: usize, last: usize) {
+        if self.0.is_empty() {
+            return;
+        }
+        let leaves = self.leaves();
+        self.transfer(gap, kept, self.0[leaves + gap]);
+        self.transfer(last, gap, self.0[leaves + last]);
+        if last <= leaves / 4 {
+            *self = Counts::of(&self.0[leaves..][..last]);
         }
     }
 
-    /// To be called with the lower half of a page that has been split.
-    pub(super) fn split(&mut self, low: &Node) {
-        if !self.0.is_empty() {
-            let branch = low.branch();
-            self.0[branch] = low.page.flagged().count();
-            self.0[branch + 1] = self.0[branch / 2] - self.0[branch];
-        }
+    fn transfer(&mut self, from: usize, to: usize, count: usize) {
+        self.add(from, FLAG, -(count as isize));
+        self.add(to, FLAG, count as isize);
     }
 
-    /// To be called with the page that two halves have become.
-    pub(super) fn merge(&mut self, whole: &Node) {
-        if !self.0.is_empty() {
-            self.0[2 * whole.branch()..][..2].fill(0);
-        }
+    fn leaves(&self) -> usize {
+        self.0.len() / 2
+    }
+
+    /// The branches from a page up to the whole table.
+    #[inline]
+    fn path(&self, index: usize) -> impl Iterator<Item = usize> + use<> {
+        std::iter::successors(Some(self.leaves() + index), |branch| Some(branch / 2).filter(|above| *above > 0))
     }
 
     /// The flagged elements of a page and of all before it.
-    fn up_to(&self, node: &Node) -> usize {
-        let path = (0..node.depth).map(|height| node.branch() >> height);
-        self.0[node.branch()] + path.filter(|branch| branch % 2 == 1).map(|branch| self.0[branch - 1]).sum::<usize>()
+    fn up_to(&self, index: usize) -> usize {
+        let high_halves = self.path(index).filter(|branch| *branch > 1 && branch % 2 == 1);
+        self.0[self.leaves() + index] + high_halves.map(|branch| self.0[branch - 1]).sum::<usize>()
     }
 
-    /// The page of the flagged element with this rank: its bits at the top of a word, and the element's rank within it.
-    fn find(&self, mut rank: usize) -> (u64, usize) {
+    /// The page of the flagged element with this rank, and the element's rank within it.
+    fn find(&self, mut rank: usize) -> (usize, usize) {
         let mut branch = 1;
-        while let Some(&[low, high]) = self.0.get(2 * branch..2 * branch + 2)
-            && low + high > 0
-        {
+        while let Some(&low) = self.0.get(2 * branch) {
             let is_high = rank >= low;
             branch = 2 * branch + usize::from(is_high);
             rank -= if is_high { low } else { 0 };
         }
-        ((branch as u64).unbounded_shl(64 - branch.ilog2()), rank)
-    }
-}
-
-impl Node {
-    fn branch(&self) -> usize {
-        1 << self.depth | usize::from(self.prefix >> (DEPTH_MAX - self.depth))
+        (branch - self.leaves(), rank)
     }
 }
 
@@ -145,7 +153,7 @@ impl Table {
     /// Counts a flagged payload that has entered or left the table without a change of its length.
     pub(super) fn recount(&mut self, position: u64, change: isize) {
         let index = self.index_of(position);
-        self.counts.add(&self.pages[index], FLAG, change);
+        self.counts.add(index, FLAG, change);
         if let Some(nested) = &mut self.pages[index].nested {
             nested.recount(position, change);
         }
@@ -159,15 +167,16 @@ impl Table {
 
     /// The flagged elements of the page that has a position, and of all before it.
     fn flagged_up_to(&self, position: u64) -> usize {
-        let node = &self.pages[self.index_of(position)];
-        self.counts.up_to(node) - node.nested.as_ref().map_or(0, |nested| nested.flagged() - nested.flagged_up_to(position))
+        let index = self.index_of(position);
+        self.counts.up_to(index)
+            - self.pages[index].nested.as_ref().map_or(0, |nested| nested.flagged() - nested.flagged_up_to(position))
     }
 
     /// The first position of the page that has the flagged element with this rank.
     fn position_of_flagged(&self, rank: usize) -> u64 {
-        let (bits, rank) = self.counts.find(rank);
-        let position = bits >> self.base;
-        position | self.pages[self.index_of(position)].nested.as_ref().map_or(0, |nested| nested.position_of_flagged(rank))
+        let (index, rank) = self.counts.find(rank);
+        let Node { prefix, nested, .. } = &self.pages[index];
+        u64::from(*prefix) << (64 - DEPTH_MAX) >> self.base | nested.as_ref().map_or(0, |nested| nested.position_of_flagged(rank))
     }
 
     /// Panics unless the counts, and the pages' bits for their chunks, agree with the elements. For tests.
@@ -175,11 +184,11 @@ impl Table {
         if self.counts.0.is_empty() {
             return;
         }
-        let mut expected = Counts(vec![0; 2 << self.depth]);
-        for node in &self.pages {
+        let mut expected = Counts(vec![0; self.counts.0.len()]);
+        for (index, node) in self.pages.iter().enumerate() {
             assert!(node.page.flagged().eq(node.page.iter().filter(|payload| payload & FLAG != 0)));
             let count = node.nested.as_ref().map_or(node.page.flagged().count(), |nested| nested.flagged());
-            expected.add(node, FLAG, count as isize);
+            expected.add(index, FLAG, count as isize);
         }
         assert_eq!(self.counts.0, expected.0);
     }
@@ -247,6 +256,13 @@ mod tests {
         table.check_invariants(&|payload| place(payload / 2).position);
         assert_eq!(round(&table, Cursor::START), (10..=9000).step_by(10).collect());
         assert!(table.into_parts().map(|part| round(&part, Cursor::START).len()).eq([300, 300, 300, 0]));
+    }
+
+    /// Regression: the counts followed the directory, which a thousand keys with one hash tag make as large as it can be.
+    #[test]
+    fn the_counts_of_a_crowded_slot_are_as_few_as_its_pages() {
+        let table = filled(of_slot, 5000, |_| true);
+        assert!(table.depth == DEPTH_MAX && table.counts.bytes() <= 32 * table.pages.len(), "{}", table.counts.bytes());
     }
 
     #[test]

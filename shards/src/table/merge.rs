@@ -55,7 +55,7 @@ impl Table {
         let page = node.page.merged(&removed.page);
         self.chunks = self.chunks + page.chunks() - node.page.chunks() - removed.page.chunks();
         (node.page, node.depth, node.prefix) = (page, node.depth - 1, node.prefix & !bit);
-        self.counts.merge(node);
+        self.counts.merge(kept, gap, self.pages.len());
         self.point_to(kept);
         if let Some(moved) = self.pages.get(gap) {
             let listed = self.inner.iter_mut().filter(|_| moved.nested.is_some()).flat_map(|inner| &mut inner.pages);
@@ -69,7 +69,6 @@ impl Table {
         if self.deepest == 0 {
             self.directory = self.directory.iter().step_by(2).copied().collect();
             self.depth -= 1;
-            self.counts.resize(self.depth);
             self.deepest = self.pages.iter().filter(|node| node.depth == self.depth).count() as u16;
         }
         true

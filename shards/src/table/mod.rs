@@ -260,7 +260,7 @@ impl Table {
                 self.len += 1;
                 let inner = self.inner.get_or_insert_default();
                 (inner.len, inner.most) = (inner.len + 1, inner.most.max(nested.len));
-                self.counts.add(node, payload, 1);
+                self.counts.add(index, payload, 1);
                 return;
             }
             if !node.page.is_full() {
@@ -268,7 +268,7 @@ impl Table {
                 node.page.insert(place, payload);
                 self.chunks += node.page.chunks();
                 self.len += 1;
-                self.counts.add(node, payload, 1);
+                self.counts.add(index, payload, 1);
                 return;
             }
             if node.depth == DEPTH_MAX {
@@ -306,7 +306,7 @@ impl Table {
             }),
         }?;
         self.len -= 1;
-        self.counts.add(node, payload, -1);
+        self.counts.add(index, payload, -1);
         self.shrink(index, place.position);
         Some(payload)
     }
@@ -316,7 +316,6 @@ impl Table {
         if depth == self.depth {
             self.directory = self.directory.iter().flat_map(|&page| [page, page]).collect();
             (self.depth, self.deepest) = (self.depth + 1, 0);
-            self.counts.resize(self.depth);
         }
         let bit = 63 - u32::from(self.base + depth);
         let (low, high) = self.pages[index].page.split(|payload| position_of(payload) >> bit & 1 == 1);
@@ -324,7 +323,7 @@ impl Table {
         let prefix = self.pages[index].prefix;
         self.pages[index] = Node { page: low, depth: depth + 1, prefix, nested: None };
         self.pages.push(Node { page: high, depth: depth + 1, prefix: prefix | 1 << (DEPTH_MAX - depth - 1), nested: None });
-        self.counts.split(&self.pages[index]);
+        self.counts.split(index, &self.pages);
         self.deepest += if depth + 1 == self.depth { 2 } else { 0 };
         self.point_to(self.pages.len() - 1);
     }
