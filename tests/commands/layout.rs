@@ -19,7 +19,7 @@ fn lasting_entanglement_or_light_traffic_merges_the_shards() {
     let lmove = format!("LMOVE {} {} LEFT RIGHT", key_of(1, 4, "from"), key_of(2, 4, "to"));
     for (line, count) in [(lmove.as_str(), 200), ("GET key", 1), ("EVAL \"return redis.call('incr', KEYS[1])\" 1 n", 1)] {
         wait_until("the merge", || {
-            (0..20).all(|_| run_all(&mut client, vec![line.to_owned(); count]).len() == count) && server.is_merged()
+            (0..1000 / count).all(|_| run_all(&mut client, vec![line.to_owned(); count]).len() == count) && server.is_merged()
         });
         wait_until("the split", || !server.is_merged());
     }
@@ -27,16 +27,22 @@ fn lasting_entanglement_or_light_traffic_merges_the_shards() {
 
 #[test]
 fn a_connection_returns_to_a_first_core_that_has_time() {
-    let server = Server::kvcore(3, &["--spread-connections", "yes"]);
-    let mut clients: Vec<Client> = (0..6).map(|_| server.client()).collect();
+    let server = Server::kvcore(4, &[]);
+    let mut clients: Vec<Client> = (0..6).map(|_| server.client3()).collect();
     let elsewhere = |client: &mut Client| {
         let info = client.run("INFO cores").text();
         info.lines()
             .filter(|line| line.starts_with("core") && !line.starts_with("core0:") && !line.contains(",connections=0,"))
             .count()
     };
-    assert_eq!(elsewhere(&mut clients[0]), 2);
-    ok(&mut clients[0], "CONFIG SET spread-connections no");
+    // Tracking clients are spread, and then stay.
+    for client in &mut clients {
+        ok(client, "CLIENT TRACKING ON");
+    }
+    assert!(elsewhere(&mut clients[0]) > 0);
+    for client in &mut clients {
+        ok(client, "CLIENT TRACKING OFF");
+    }
     wait_until("the return", || {
         clients.iter_mut().all(|client| client.run("PING").text() == "PONG") && elsewhere(&mut clients[0]) == 0
     });
