@@ -70,8 +70,7 @@ pub(super) fn evidence(core: &Core, top_keys: Vec<[TopKeys; 2]>) -> Evidence {
         uses_per_second: (key.uses * 1000).div_ceil(top.age_ms(view.steady()).max(1000)),
         percent: percent(key.uses, top.uses()),
     });
-    let is_entangled = view.node().layout.workload().entangled > 0.0;
-    let has_merged = view.hasher().is_merged() && view.config().merge_shards == MergeShards::Auto && is_entangled;
+    let has_merged = view.hasher().is_merged() && view.config().merge_shards == MergeShards::Auto;
     let cores = &view.node().per_core;
     let timeline = view.node().diagnostics.timeline();
     Evidence {
@@ -80,6 +79,7 @@ pub(super) fn evidence(core: &Core, top_keys: Vec<[TopKeys; 2]>) -> Evidence {
         hot_keys: hot_keys.collect(),
         load_percents: cores.iter().map(|core| core.load_percent.load(Relaxed)).collect(),
         merged_after: timeline.last_spanning().filter(|_| has_merged),
+        is_entangled: view.node().layout.workload().entangled > 0.0,
         syncs_always: view.config().appendfsync == AppendFsync::Always,
         keys: cores.iter().map(|core| core.keys.load(Relaxed) as u64).sum(),
     }

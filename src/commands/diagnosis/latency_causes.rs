@@ -37,6 +37,8 @@ pub(super) struct Evidence {
     pub hot_keys: Vec<HotKey>,
     /// By core.
     pub load_percents: Vec<u64>,
+    /// Requests need several cores' keys at present. Light traffic merges the shards too.
+    pub is_entangled: bool,
     /// If the node has chosen merged shards: the last command that has held several cores.
     pub merged_after: Option<&'static str>,
     pub syncs_always: bool,
@@ -135,7 +137,8 @@ impl Evidence {
         let is_busy = self.load_percents.iter().any(|load| *load >= BUSY_PERCENT);
         let recent = self.sum(RATES_MS);
         let evidence = if let Some(command) = self.merged_after {
-            let matters = is_busy || self.recent(EVENTS_MS).any(|activity| activity.spanning >= MERGING_MIN);
+            let matters =
+                (is_busy && self.is_entangled) || self.recent(EVENTS_MS).any(|activity| activity.spanning >= MERGING_MIN);
             let load = self.load_percents.first().filter(|_| matters)?;
             format!("Commands such as {} need several cores' keys, so core 0 has taken all. It is {load}% busy.", shown(command))
         } else {
@@ -251,7 +254,9 @@ mod tests {
 
     #[test]
     fn an_old_merge_matters_only_on_a_busy_core() {
-        let merged = |load| Evidence { merged_after: Some("lmove"), load_percents: vec![load, 5], ..evidence(|_| {}) };
+        let merged =
+            |load| Evidence { merged_after: Some("lmove"), is_entangled: true, load_percents: vec![load, 5], ..evidence(|_| {}) };
+        assert!(titles(Evidence { is_entangled: false, ..merged(95) }).is_empty());
         assert_eq!([30, 90].map(merged).map(titles), ["", "Warning: The cores cannot work side by side"]);
     }
 
