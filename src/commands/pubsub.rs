@@ -270,7 +270,7 @@ fn publish(c: &mut Call<'_>, r: &mut Reply<'_>, shard: bool) -> Result<Action, E
 /// SUBSCRIBE before they publish on another connection. Once is enough for all commands that have arrived together.
 fn cores_to_read(c: &mut Call<'_>) -> Vec<kvshard::ShardId> {
     let (own, now, link) = (c.core.view.id(), c.core.view.steady(), &mut c.core.connections[c.connection].link);
-    if c.in_exec || !link.input.take_unordered() {
+    if !link.input.take_unordered() {
         return Vec::new();
     }
     c.core.view.node().each_core().filter(|(id, core)| *id != own && core.expects_subscribers(now)).map(|(id, _)| id).collect()

@@ -25,18 +25,24 @@ fn all_commands_of_a_client_run_that_closes_without_reading() {
     }
 }
 
+/// Celery stores a result and publishes it in one transaction. Its client waits for ever if that message is lost.
 #[test]
 fn a_message_reaches_a_subscriber_that_has_not_waited_for_its_reply() {
     let server = Server::kvcore(2, &SPREAD);
     let mut publisher = server.client();
     for (round, [subscribe, publish]) in
-        [["SUBSCRIBE", "PUBLISH"], ["PSUBSCRIBE", "PUBLISH"], ["SSUBSCRIBE", "SPUBLISH"]].iter().cycle().take(300).enumerate()
+        [["SUBSCRIBE", "PUBLISH"], ["PSUBSCRIBE", "PUBLISH"], ["SSUBSCRIBE", "SPUBLISH"]].iter().cycle().take(600).enumerate()
     {
         let (mut subscriber, channel) = (server.client(), round.to_string());
         let began = std::time::Instant::now();
         subscriber.run("PING");
         subscriber.send(&[subscribe, &*channel]);
-        let receivers = publisher.command(&[publish, &*channel, "message"]);
+        let line = format!("{publish} {channel} message");
+        // Each subscriber is on the other core than the last.
+        let receivers = match round / 2 % 2 {
+            0 => publisher.run(&line),
+            _ => publisher.pipeline(&["MULTI", &format!("SET {channel} result"), &line, "EXEC"].map(words))[3].items()[1].clone(),
+        };
         // The order is kept for a second after a connection is made.
         assert!(receivers == Value::Integer(1) || began.elapsed().as_millis() > 900, "round {round}");
     }

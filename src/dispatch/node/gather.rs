@@ -161,7 +161,7 @@ impl Gatherings {
         };
         let is_any_stuck = stuck.locks;
         let due = cores.len() + usize::from(!matches!(asks, AsksPeers::Nothing));
-        let may_wait = !parent.is_some_and(|parent| parent.holds_keys) || needs == Needs::Subscribers;
+        let may_wait = !parent.is_some_and(|parent| parent.holds_keys) || matches!(needs, Needs::Subscribers | Needs::Input);
         let needs = if may_wait && !stuck.locks { needs } else { Needs::Nothing };
         let results = (0..due).map(|_| None).collect();
         let pins_connections = needs.pins_connections();
