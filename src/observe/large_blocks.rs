@@ -14,7 +14,7 @@ use kvheap::{Account, BLOCK_BYTES_MAX, LARGE_STEPS, MAPPED_BYTES_MIN, block_byte
 use libmimalloc_sys::{mi_free, mi_malloc_aligned, mi_option_arena_reserve, mi_option_set, mi_zalloc_aligned};
 use std::alloc::Layout;
 use std::cell::Cell;
-use std::ffi::c_void;
+use std::ffi::{c_long, c_void};
 use std::ptr::null_mut;
 use std::sync::Once;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -26,6 +26,9 @@ const CLASSES: usize = LARGE_STEPS * (MAPPED_BYTES_MIN / BLOCK_BYTES_MAX).ilog2(
 /// The stock has at most so many blocks of a class, and so many bytes or a quarter of the headroom.
 const STOCKED_MAX: usize = 128;
 const STOCK_BYTES_MAX: u64 = 64 << 20;
+/// The addresses that mimalloc reserves at a time. Its default is a gigabyte, which `ulimit -v` and strict overcommit count. Without
+/// any, it maps each block at a new address, and keeps a page of its own tables for every such address.
+const ARENA_KIB: c_long = 64 << 10;
 /// The calls of [`age`] after which an unused block leaves the stock.
 const AGE_MAX: usize = 4;
 /// Bytes that go back to the system in one call, if the thread [frees in slices](free_in_slices).
@@ -63,8 +66,7 @@ pub(super) fn allocate(account: Account, layout: Layout, contents: Contents) -> 
             block.write_bytes(0, if contents == Contents::Zeros { layout.size() } else { 0 });
             block
         } else {
-            // Otherwise it reserves a gigabyte at a time, which `ulimit -v` and strict overcommit count.
-            CONFIGURED.call_once(|| mi_option_set(mi_option_arena_reserve, 0));
+            CONFIGURED.call_once(|| mi_option_set(mi_option_arena_reserve, ARENA_KIB));
             let allocate = if contents == Contents::Zeros { mi_zalloc_aligned } else { mi_malloc_aligned };
             allocate(bytes + 1, layout.align().max(ALIGN)).cast()
         };

@@ -151,6 +151,24 @@ fn anonymous_and_huge(server: &Server) -> [i64; 2] {
     })
 }
 
+/// Regression: the allocator kept 4 kB for each block that was too large for its stock.
+#[test]
+fn large_blocks_that_come_and_go_leave_nothing_behind() {
+    let server = Server::kvcore(1, &["--maxmemory", "32mb"]);
+    let mut client = server.client();
+    let mut churn = |count| {
+        send(
+            &mut client,
+            (0..count).flat_map(|number| [format!("SETRANGE long {} x", 2_500_000 + number), "DEL long".to_owned()]),
+        );
+        ok(&mut client, "MEMORY PURGE");
+    };
+    churn(50);
+    let [before, _] = anonymous_and_huge(&server);
+    churn(2000);
+    wait_until("the memory is back", || anonymous_and_huge(&server)[0] < before + 4 * MB);
+}
+
 #[test]
 fn large_data_lies_on_huge_pages_and_gives_them_back() {
     for cores in [1, 3] {
