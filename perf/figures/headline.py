@@ -74,10 +74,26 @@ def caveats(record: records.Record) -> str:
     )
 
 
-def claims(rates: Comparison, sizes: Comparison) -> str:
+def without_pipelines(record: records.Record) -> str:
+    """From perf/everyday: two cores beside the better peer."""
+
+    def ratio(samples: dict[str, list[float]]) -> float:
+        return views.cost_ratio(samples, "kvcore-2")
+
+    rows = record["results"]["cpu"]["samples"]
+    (crowd,) = (samples for name, samples in rows.items() if name.startswith("500 clients"))
+    latency = ratio(record["results"]["crowd"]["99th percentile, µs"])
+    return (
+        f"Without pipelines, a request of 500 clients takes {ratio(crowd):.2f} times their CPU, and its 99th percentile of latency at half load "
+        f"is {latency:.2f} times theirs.\nAll workloads without pipelines take {min(map(ratio, rows.values())):.2f} to {max(map(ratio, rows.values())):.2f} times their CPU.\n"
+    )
+
+
+def claims(rates: Comparison, sizes: Comparison, everyday: records.Record) -> str:
     return (
         f"With an append-only file and a replica, two cores serve on average **{rates.means()[0]:.2f} times** the pipelined requests of Redis or Valkey,\n"
         f"whichever is faster (at worst {rates.worst[0]:.2f} times).\n"
         f"{caveats(rates.record)}"
+        f"{without_pipelines(everyday)}"
         f"The same data takes **{difference(sizes.means()[0])} memory** (at worst {difference(sizes.worst[0])}).\n"
     )

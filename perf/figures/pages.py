@@ -18,7 +18,8 @@ def outdated() -> dict[pathlib.Path, str]:
     """The new text of each file that differs from what the records give."""
     speed = headline.speed(records.load("deployed") or sys.exit("the README needs the record of deployed"))
     memory = headline.memory(records.load("memory") or sys.exit("the README needs the record of memory"))
-    regions = {section.name: region(section) for section in SECTIONS} | {"headline": headline.claims(speed, memory)}
+    everyday = records.load("everyday") or sys.exit("the README needs the record of everyday")
+    regions = {section.name: region(section) for section in SECTIONS} | {"headline": headline.claims(speed, memory, everyday)}
     pages = {path: path.read_text() for path in [measure.ROOT / "README.md", *sorted(measure.ROOT.glob("docs/*.md"))]}
     counts = collections.Counter(name for page in pages.values() for name, _ in REGION.findall(page))
     if wrong := sorted(name for name in {*regions, *counts} if counts[name] != 1 or name not in regions):

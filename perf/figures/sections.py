@@ -34,9 +34,13 @@ CORES = ("1 core", "2 cores", "8 cores")
 MEAN = ("geometric mean",)
 NUMPY = "python:numpy python:redis"
 GRAPHS = f"{NUMPY} python:hnswlib python:usearch"
+CROWDED = "deployed --seconds 1.5 --rounds 1 --only set,cache,pages,limiter,tagged --with"
 
 SECTIONS = [
     Section("deployed", "deployed --seconds 1.5", 7, ("÷ best peer",), views.deployed, "peers cc"),
+    Section("deployed-neighbour", f"{CROWDED} neighbour", 2, ("÷ best peer",), views.crowded, "peers cc"),
+    Section("deployed-quota", f"{CROWDED} quota", 2, ("÷ best peer",), views.crowded, "peers cc root"),
+    Section("everyday", "everyday", 4, MEAN, needs="peers cc rustc"),
     Section("deployed-bullmq", "deployed --bullmq 3000 --cores 8", 1, CORES, needs="peers target/node/bin/node"),
     Section("scaling", "scaling --cores 2 --seconds 1.2", 4, ("speed-up",), views.scaling, "cc"),
     Section("bound", "bound --seconds 1", 2, ("the slower",), views.bound, "cc"),
@@ -46,6 +50,7 @@ SECTIONS = [
     Section("situations", "situations", 3, MEAN),
     Section("commands", "commands --cores 1 --rounds 1", 2, MEAN, views.commands),
     Section("memory", "memory", 12, CORES, views.memory, "peers redis-cli"),
+    Section("cache", "cache --megabytes 128", 3, ("keys per resident MB",)),
     Section("large", "large", 8, ("kvcore-1",)),
     Section("durability-save-rename", "durability --part save,rename --rounds 1", 1, ("kvcore-1", "kvcore-2")),
     Section("replication-threads", "replication --part threads --rounds 1", 0.2, ("all threads",)),

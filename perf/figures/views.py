@@ -40,6 +40,11 @@ def deployed(record: Record) -> list[Table]:
     return [printed(record)[0].renamed(DEPLOYED)]
 
 
+def crowded(record: Record) -> list[Table]:
+    (table,) = deployed(record)
+    return [Table(table.title, [table.headings[0], "shards", table.headings[-1]], [[row[0], row[3], row[-1]] for row in table.rows])]
+
+
 def scaling(record: Record) -> list[Table]:
     return [table.where(lambda row: not row[0].endswith("-p1")) for table in printed(record)]
 
