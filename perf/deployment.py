@@ -21,6 +21,8 @@ LIBRARY = "#!lua name=rows\n" + "".join(f"redis.register_function('{name}', func
 # By variant: directives of all servers, directives of kvcore, and commands before the load.
 DIRECTIVES = {"cluster": ["--cluster-enabled", "yes"], "events": ["--notify-keyspace-events", "KEA"], "always": ["--appendfsync", "always"]}
 OWN_DIRECTIVES = {"epoll": ["--io-backend", "epoll"], "split": ["--merge-shards", "no"], "merged": ["--merge-shards", "yes"]}
+# The neighbour starves the replica too, which a full cache would then drop.
+OWN_DIRECTIVES["neighbour"] = ["--maxmemory-headroom", "64mb"]
 SETUP: dict[str, Command] = {
     "restricted": ("ACL", "SETUSER", "default", "-debug", "resetkeys", "~[^!]*"),
     "functions": ("FUNCTION", "LOAD", LIBRARY),
