@@ -78,6 +78,10 @@ fn each_moment_is_right_and_an_undo_returns_every_write() {
             moments.push((moment, flushed as usize, least..=client.run("LLEN numbers").integer() as usize));
             is_down.store(false, SeqCst);
             archive.reaches(moment, 1);
+            // A later base can reach the store before the log with the flush, which a killed archiver would leave as a gap.
+            patiently("the store has the flush", || {
+                round != flush_round || expect(&archive, &["--deletions"], 0).contains("FLUSHALL")
+            });
             if random.below(2) == 0 {
                 archive.kill();
                 archive.follow(&ports, &["--keep", "1h"]);
