@@ -180,14 +180,14 @@ fn large_data_lies_on_huge_pages_and_gives_them_back() {
         assert_eq!(anonymous_and_huge(&server)[1], 0, "a small node, and a block that is not a slab's");
         client.run("DEL long");
         for server in [&server, &plain] {
-            ok(&mut server.client(), "DEBUG POPULATE 400000 key 200");
+            ok(&mut server.client(), "DEBUG POPULATE 800000 key 200");
             ok(&mut server.client(), "MEMORY PURGE");
         }
-        wait_until("most data is on huge pages", || anonymous_and_huge(&server)[1] > 60 * MB);
+        wait_until("most data is on huge pages", || anonymous_and_huge(&server)[1] > 120 * MB);
         let [without, huge] = anonymous_and_huge(&plain);
         assert!(huge == 0 && anonymous_and_huge(&server)[0] < without * 102 / 100 + MB, "{without}, {huge}");
         assert_eq!(server.digest(), plain.digest());
-        send(&mut client, (0..400_000).filter(|number| number % 8 > 0).map(|number| format!("DEL key:{number}")));
+        send(&mut client, (0..800_000).filter(|number| number % 8 > 0).map(|number| format!("DEL key:{number}")));
         wait_until("defragmentation has freed most", || anonymous_and_huge(&server)[0] < empty + without / 4);
         ok(&mut client, "FLUSHALL");
         wait_until("the rest is back", || matches!(anonymous_and_huge(&server), [all, 0] if all < empty + 8 * MB));
