@@ -81,11 +81,13 @@ def without_pipelines(record: records.Record) -> str:
         return views.cost_ratio(samples, "kvcore-2")
 
     rows = record["results"]["cpu"]["samples"]
+    ratios = [ratio(samples) for samples in rows.values()]
     (crowd,) = (samples for name, samples in rows.items() if name.startswith("500 clients"))
     latency = ratio(record["results"]["crowd"]["99th percentile, µs"])
     return (
         f"Without pipelines, a request of 500 clients takes {ratio(crowd):.2f} times their CPU, and its 99th percentile of latency at half load "
-        f"is {latency:.2f} times theirs.\nAll workloads without pipelines take {min(map(ratio, rows.values())):.2f} to {max(map(ratio, rows.values())):.2f} times their CPU.\n"
+        f"is {latency:.2f} times theirs.\n"
+        f"On two cores, the {len(ratios)} light workloads take {min(ratios):.2f} to {max(ratios):.2f} times their CPU.\n"
     )
 
 
