@@ -21,8 +21,9 @@ impl SlotExport {
         SlotExport { slots: slots.collect(), changed: vec![HashSet::new(); databases], is_flushed: false }
     }
 
+    /// Has a key copied again, if its slot is being exported.
     #[cold]
-    pub(crate) fn note(&mut self, db: usize, key: &[u8]) {
+    pub fn note(&mut self, db: usize, key: &[u8]) {
         let _account = Account::Saves.enter();
         if self.slots.contains(&SlotId::of_key(key)) && !self.changed[db].contains(key) {
             self.changed[db].insert(key.into());

@@ -86,7 +86,11 @@ impl Journals {
         match effect.spec.filter(|spec| key_uses(spec, args, &mut uses).is_ok() && uses.len() > 1) {
             None => writer.write(args.at(uses.first().map_or(1, |used| used.index)), &args.iter().collect::<Vec<_>>()),
             Some(Spec { divide: Some(divide), .. }) => divide(&mut writer, args),
-            Some(_) => uses.iter().for_each(|used| self.break_off(effect.db, args.at(used.index))),
+            Some(_) => {
+                for used in uses.iter().filter(|used| !used.access.has(KeyAccess::RO)) {
+                    self.break_off(effect.db, args.at(used.index));
+                }
+            }
         }
     }
 }
@@ -152,6 +156,8 @@ mod tests {
             (lists, "LMOVE other k LEFT RIGHT", "RPUSH k c"),
             (lists, "RPOPLPUSH k other", "RPOP k"),
             (lists, "SORT k ALPHA STORE other", ""),
+            (&["SADD k 1"], "SINTERSTORE other k", ""),
+            (&["PFADD k 1"], "PFMERGE other k", ""),
             (lists, "EXPIRE k 100", ""),
             (lists, "EXPIRE k -1", "DEL k"),
             (&["SADD k 1"], "SPOP k", "SREM k 1"),
