@@ -217,6 +217,7 @@ impl Coordinator {
         match (result, changes) {
             (Ok(()), Some(changes)) => {
                 persistence.last_save.store(clock::wall_ms() / 1000, Ordering::Relaxed);
+                persistence.snapshot_s.store(clock::wall_ms() / 1000, Ordering::Relaxed);
                 persistence.last_save_ms.store(SteadyMs::now(), Ordering::Relaxed);
                 persistence.saved_changes.store(changes, Ordering::Relaxed);
                 // Any successful save clears the error: no save point is due afterwards, so no background save would clear it.

@@ -10,6 +10,7 @@
 //! | `pieces` | a snapshot's bytes, to the coordinator | their flow control |
 //! | `phase` | | whether the data set is served, loaded, or saved for the last time |
 //! | `replication` | | role, stream, links to other nodes |
+//! | `lost_replicas` | | the replicas that a primary misses |
 //! | `functions` | | the libraries of functions |
 //! | `newest` | | the cell for those, and for the catalog of indexes |
 //! | `search` | requests to other nodes | the gate at which MIGRATE waits for them |
@@ -24,6 +25,7 @@ pub(crate) mod commit;
 pub(crate) mod coordinator;
 pub(crate) mod durability;
 pub(crate) mod functions;
+pub(crate) mod lost_replicas;
 pub(crate) mod newest;
 pub(crate) mod peers;
 pub(crate) mod persistence;

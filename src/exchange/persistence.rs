@@ -44,6 +44,8 @@ pub(crate) struct Persistence {
     pub last_save: AtomicI64,
     /// The same moment, for save points.
     pub last_save_ms: AtomicSteadyMs,
+    /// Seconds since 1970 of the last save, or before the first of the snapshot that the start has loaded. 0: there is neither.
+    pub snapshot_s: AtomicI64,
     /// Number of changes included in the last save.
     pub saved_changes: AtomicU64,
     /// Keys that the save under way has written.
@@ -229,6 +231,7 @@ impl Persistence {
             give_up: AtomicBool::new(false),
             last_save: AtomicI64::new(now_s),
             last_save_ms: AtomicSteadyMs::new(SteadyMs::now()),
+            snapshot_s: AtomicI64::new(0),
             saved_changes: AtomicU64::new(0),
             keys_written: AtomicU64::new(0),
             cutting_shards: AtomicUsize::new(0),

@@ -1,8 +1,10 @@
 //! Values that [`Peers`](crate::peers::Peers) and the cores share: each side reads what the other has stored last, without a message.
 
+use super::lost_replicas::{self, LostReplica};
 use super::peers::{Mailbox, PeerConnection, ToPeers};
 use super::traffic::Traffic;
 use super::uncommitted::UncommittedKeys;
+use crate::observe::clock::SteadyMs;
 use crate::observe::watchdog::Heartbeat;
 use crate::persistence::membership::DirLock;
 use crossbeam_channel::Receiver;
@@ -124,6 +126,7 @@ pub(crate) struct Facts {
     pub second_offset: i64,
     pub counts: Counts,
     pub replicas: Vec<ReplicaFacts>,
+    pub lost_replicas: Vec<LostReplica>,
     /// The node's primary; `None`: the node is a primary itself.
     pub upstream: Option<Upstream>,
     /// Connections to replicas and to the primary.
@@ -151,6 +154,8 @@ pub(crate) struct Upstream {
     pub applied_offset: u64,
     /// `master_link_down_since_seconds`, -1 if the link never was up; `None` while it is up.
     pub down_since_s: Option<i64>,
+    /// See [`Link::failure`].
+    pub link_error: Option<String>,
     /// Why the primary's last data set was not loaded.
     pub sync_error: Option<String>,
     /// How long the last successful full synchronization took; `None`: there was none.
@@ -187,6 +192,7 @@ impl Upstream {
             read_offset: 0,
             applied_offset: 0,
             down_since_s: Some(-1),
+            link_error: None,
             sync_error: None,
             last_sync_ms: None,
             skipped_writes: 0,
@@ -207,6 +213,7 @@ impl Upstream {
             read_offset,
             applied_offset,
             down_since_s: link.down_since_s(now),
+            link_error: link.failure().map(str::to_owned),
             sync_error: link.sync_error().map(str::to_owned),
             last_sync_ms: link.last_sync_ms(),
             skipped_writes: link.skipped_writes(),
@@ -227,6 +234,7 @@ impl Facts {
             second_offset: history.second_repl_offset(),
             counts: primary.counts,
             replicas: primary.replicas(now).collect(),
+            lost_replicas: Vec::new(),
         }
     }
 }
@@ -241,6 +249,7 @@ impl Replication {
             second_offset: -1,
             counts: Counts::default(),
             replicas: Vec::new(),
+            lost_replicas: Vec::new(),
             upstream: config.replicaof.as_ref().map(Upstream::to_be),
             connections: Vec::new(),
             failover: NO_FAILOVER,
@@ -463,11 +472,11 @@ impl Replication {
         self.is_unconfirmed.load(Ordering::Relaxed) || self.has_unclaimed_backlog.load(Ordering::Relaxed)
     }
 
-    /// CONFIG RESETSTAT: clears the published counts at once, and asks `Peers` to clear its own counters.
+    /// CONFIG RESETSTAT: clears the published counts and the lost replicas at once, and asks `Peers` to clear its own counters.
     pub(crate) fn reset_counts(&self) {
         self.traffic.reset();
         let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
-        *facts = Arc::new(Facts { counts: Counts::default(), ..(**facts).clone() });
+        *facts = Arc::new(Facts { counts: Counts::default(), lost_replicas: Vec::new(), ..(**facts).clone() });
         if self.is_served() {
             self.tell(ToPeers::ResetCounts);
         }
@@ -550,7 +559,9 @@ impl Replication {
         self.is_link_down.store(endpoint.is_replica() && !endpoint.link().is_up(), Ordering::Relaxed);
         let facts = Facts::of(endpoint, connections, now);
         self.has_online_replicas.store(facts.replicas.iter().any(|replica| replica.is_online), Ordering::Relaxed);
-        *self.facts.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(facts);
+        let mut published = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
+        *published = Arc::new(Facts { lost_replicas: lost_replicas::between(&published, &facts, SteadyMs(now)), ..facts });
+        drop(published);
         self.count_good_replicas(config);
     }
 

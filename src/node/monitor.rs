@@ -92,6 +92,7 @@ fn status(node: &Node) -> Status {
     let (is_clustered, is_loading) = (node.slots.is_some(), node.persistence.phase().is_loading());
     let has_skipped_writes = node.replication.facts().upstream.as_ref().is_some_and(|upstream| upstream.skipped_writes > 0);
     let lacks_seat = node.replication.lacks_seat.load(std::sync::atomic::Ordering::Relaxed);
+    let config = node.current_config();
     Status {
         role,
         has_skipped_writes,
@@ -99,7 +100,8 @@ fn status(node: &Node) -> Status {
         is_clustered,
         is_loading,
         is_ending,
-        encryption: encryption(&node.current_config()),
+        ping_period_s: config.repl_ping_replica_period,
+        encryption: encryption(&config),
     }
 }
 

@@ -60,6 +60,7 @@ async function startNode(number, args, configuration = "") {
       child = spawn(path.resolve(kvcore), all.map(String), { cwd: dir, stdio: ["ignore", "ignore", "inherit"] });
       await until(() => `the node on port ${port}`, async () => (await node.client.info()) && (await fetch(`${node.url}healthz`)).ok);
     },
+    signal: (name) => child.kill(name),
     async kill() {
       if (child.kill("SIGKILL")) await once(child, "exit");
     },
@@ -99,10 +100,12 @@ async function look({ page }, name) {
   for (const [variant, size, colorScheme] of [["phone", PHONE, "light"], ["dark", DESK, "dark"], ["light", DESK, "light"]]) {
     await page.setViewportSize(size);
     await page.emulateMedia({ colorScheme });
-    const [excess, background] = await page.evaluate(() => {
-      const { scrollWidth, clientWidth } = document.documentElement;
-      return [scrollWidth - clientWidth, getComputedStyle(document.body).backgroundColor];
+    const [excess, background, cut] = await page.evaluate(() => {
+      const excess = ({ scrollWidth, clientWidth }) => scrollWidth - clientWidth;
+      const cut = [...document.querySelectorAll(".scroll, td")].filter((element) => excess(element) > 1);
+      return [excess(document.documentElement), getComputedStyle(document.body).backgroundColor, cut.map(({ innerText }) => innerText)];
     });
+    if (size === PHONE) assert.deepEqual(cut, [], `${name}: a table hides some of its text`);
     assert.equal(excess, 0, `${name}, ${variant}: the page scrolls sideways`);
     assert.equal(Number(background.match(/\d+/)[0]) < 128, colorScheme === "dark", `${name}, ${variant}: ${background}`);
     // To hide the caret, Playwright would add a style, which the page forbids.
@@ -140,6 +143,14 @@ async function emptyBehindProxy() {
   await view.shows("#tiles", / 7 keys/);
   assert.match(selected, /since the start/);
   assert.deepEqual(await state(), ["SUMMARY", true, true, selected]);
+  await view.shows(".held", /^Commands\/s/);
+
+  // No selection holds the verdict back.
+  await view.page.evaluate(() => getSelection().selectAllChildren(document.querySelector("#verdict")));
+  await node.call("CONFIG SET maxmemory 1");
+  await view.shows("#verdict.problem", /^Memory is full Writes get OOM/);
+  assert.equal(await view.page.locator(".held").count(), 0);
+  await node.call("CONFIG SET maxmemory 0");
 
   // A headless page is never hidden, so it is told that it is. A second page shows that time has passed.
   const hide = (value) =>
@@ -148,13 +159,14 @@ async function emptyBehindProxy() {
       document.dispatchEvent(new Event("visibilitychange"));
     }, value);
   await hide(true);
+  assert.match(await view.page.title(), /^Not live/);
   const other = await open(node.url);
   const requests = view.requests;
   await fill(node, 9);
   await other.updates(3);
   assert.equal(view.requests, requests, "a hidden page asks");
   await hide(false);
-  await view.shows("#tiles", / 9 keys/);
+  await view.shows("main:not(.paused) #tiles", / 9 keys/);
   assert.match(await node.call("INFO stats"), /kvcore_transactions_on_all_shards:0\r/);
 }
 
@@ -171,9 +183,10 @@ async function hostileTextAndRestrictedUser() {
   await view.shows("#slow", /SET .* ago <img/);
   await view.shows("#cores", /Core 0 \d+%/);
   assert((await view.text("#clients")).includes(HOSTILE));
+  await view.shows("#data", /Switch on “Show keys and values” to see the names/);
   assert(!view.answers.join().includes("secret-"), "a key was sent unasked");
   await view.page.getByRole("switch", { name: "Show keys and values" }).check();
-  await view.shows("#slow", /secret-key<img.*<\/script> secret-value\ufffd\\n/);
+  await view.shows("#slow", /secret-key<img.*<\/script> secret-value\\xff\\n/);
   await view.shows("#data", /secret-key<img.*<\/script> string/);
   assert.match(await view.text("#commands"), /BOLD/);
   assert.equal(await view.page.locator("main :is(img, script, b)").count(), 0);
@@ -183,8 +196,10 @@ async function hostileTextAndRestrictedUser() {
   assert(!(await view.page.content()).includes("secret-"));
 
   // While the default user needs no password, the node asks for none, and a browser sends none.
-  await view.page.close();
+  view.mayLoseRequests = true;
   await node.call("CONFIG SET requirepass other");
+  await view.shows("main.stale #verdict.problem", /refuses your login.* the user name is "default".* Reload/);
+  await view.page.close();
   assert.equal((await fetch(`${node.url}page/update?keys=yes`)).status, 401);
   // Another user's charts begin empty, although the node has been measured.
   const authorization = `Basic ${btoa('watcher:pass:$"word')}`;
@@ -385,6 +400,25 @@ async function causes() {
   await look(view, "slow-disk");
 }
 
+async function stoppedPrimary() {
+  const start = (number, ...args) => startNode(number, ["--cores", 1, "--repl-ping-replica-period", 1, ...args]);
+  const primary = await start(0, "--repl-diskless-sync-delay", 0);
+  // The link must not time out, so that only the silence can change the replica's verdict.
+  const replica = await start(1, "--replicaof", "127.0.0.1", primary.port, "--repl-timeout", 3600);
+  await primary.client.mset([1, 2, 3].flatMap((number) => [`myshop:production:cart:${number}`, "x"]));
+  const [ofPrimary, ofReplica] = await Promise.all([primary, replica].map(({ url }) => open(url)));
+  await ofPrimary.page.getByRole("switch", { name: "Show keys and values" }).check();
+  await ofPrimary.shows("#data", /myshop:production:cart:1/);
+  await ofReplica.shows("#replication", /Link up/);
+  primary.signal("SIGSTOP");
+  await ofPrimary.shows("main.stale #verdict.problem", /^The node does not answer/);
+  await ofReplica.shows("#verdict.warning", /^The primary is silent/);
+  await look(ofPrimary, "stopped");
+  primary.signal("SIGCONT");
+  await ofPrimary.shows("main:not(.stale) #facts", /^Primary/);
+  await ofReplica.shows("#headline", /^All is well$/);
+}
+
 async function fullSynchronizationAndSentinelProcess() {
   const primary = await startNode(0, ["--cores", 1, "--repl-diskless-sync-delay", 0, "--rdb-key-save-delay", 10_000]);
   await primary.client.mset(Array.from({ length: 10_000 }, (_, number) => [number, randomBytes(1000)]).flat());
@@ -431,6 +465,7 @@ async function main() {
     pausedBusySavingAndLoading,
     loadAndFailover,
     causes,
+    stoppedPrimary,
     fullSynchronizationAndSentinelProcess,
     cluster,
   ];

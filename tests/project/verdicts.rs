@@ -6,6 +6,8 @@ use crate::harness::following::{FOLLOWING, ONE, TWO};
 use crate::harness::http::{basic, get};
 use crate::harness::{Server, free_port, make_directory, ok, wait_until};
 use crate::metrics_port::{node, probes};
+use std::io::Write;
+use std::net::TcpStream;
 use std::process::Command;
 
 const WELL: &str = "All is well";
@@ -27,6 +29,15 @@ fn shows(port: u16, id: &str, words: &str) {
     wait_until(&format!("{id} shows {words:?}"), || section(&get(port, "/", &[]).body, id).contains(words));
 }
 
+/// The same, with "Show keys and values".
+#[track_caller]
+fn shows_with_names(port: u16, id: &str, words: &[&str]) {
+    wait_until(&format!("{id} shows {words:?}"), || {
+        let text = section(&get(port, "/page/update?keys=yes", &[]).body, id);
+        words.iter().all(|words| text.contains(words))
+    });
+}
+
 /// Waits until SET gets `code`. The probe for writes and the page have to say so, and the node stays ready without a role.
 #[track_caller]
 fn refuses(server: &Server, port: u16, code: &str, title: &str) {
@@ -46,6 +57,14 @@ fn admits(server: &Server, port: u16) {
     wait_until("SET works", || !server.client().run("SET key value").is_error());
     assert_eq!(probes(port), [true, true, true, false]);
     assert!(!section(&get(port, "/", &[]).body, "verdict").contains("rites get"));
+}
+
+/// Reads a key until the server ends. Without replies, the socket's buffers keep a core at work while the sender waits for a CPU.
+fn heat(server: &Server, key: &str) {
+    let mut socket = TcpStream::connect(("127.0.0.1", server.port)).expect("a connection");
+    socket.write_all(b"CLIENT REPLY OFF\r\n").expect("sent");
+    let requests = format!("GET {key}\r\n").repeat(100_000);
+    std::thread::spawn(move || while socket.write_all(requests.as_bytes()).is_ok() {});
 }
 
 fn cluster_node(extra: &[&str]) -> (Server, u16) {
@@ -109,7 +128,7 @@ fn a_failed_save_refuses_writes_and_stays_among_the_events() {
     let obstacle = server.dir.path().join("dump.rdb");
     make_directory(&obstacle);
     assert!(server.client().run("SAVE").is_error());
-    shows(port, "persistence", "Last save none yet");
+    shows(port, "persistence", "Last save none since the start");
     server.client().run("BGSAVE");
     refuses(&server, port, "MISCONF", "The node cannot write its files");
     std::fs::remove_dir(obstacle).expect("removed");
@@ -134,6 +153,128 @@ fn a_script_shows_with_and_without_busy_replies() {
         ok(&mut server.client(), "SCRIPT KILL");
         admits(&server, port);
     }
+}
+
+#[test]
+fn an_endless_script_is_named_with_a_remedy_that_works() {
+    let (mut server, port) = node(&["--busy-reply-threshold", "10"]);
+    let mut client = server.client();
+    let library = "#!lua name=shop\nredis.register_function('spin', function() while true do end end)";
+    assert!(!client.command(&["FUNCTION", "LOAD", library]).is_error());
+    client.send(&["FCALL", "spin", "0"]);
+    shows_with_names(port, "verdict", &["busy with a script", "spin", "so FUNCTION KILL ends it"]);
+    ok(&mut server.client(), "FUNCTION KILL");
+
+    let mut writer = server.client();
+    writer.send(&["EVAL", "redis.call('set', 'secret', 1) while true do end", "0"]);
+    shows_with_names(port, "verdict", &["busy with a script", "'secret'", "cannot be killed", "SHUTDOWN NOSAVE"]);
+    let page = get(port, "/", &[]).body;
+    let verdict = section(&page, "verdict");
+    assert!(verdict.contains("Show keys and values") && !verdict.contains("secret") && !verdict.contains("KILL"), "{verdict}");
+    client = server.client();
+    client.send(&["SHUTDOWN", "NOSAVE"]);
+    assert_eq!(server.wait_for_exit(), Some(0));
+}
+
+#[test]
+fn a_slower_command_does_not_hide_a_slow_script() {
+    let (server, port) = node(&[]);
+    let mut client = server.client();
+    client.command(&["EVAL", "local began = os.clock() while os.clock() - began < 0.25 do end", "0"]);
+    ok(&mut client, "DEBUG SLEEP 1");
+    shows_with_names(port, "verdict", &["A slow script", "local began", "A slow command"]);
+}
+
+#[test]
+fn a_hot_key_brings_a_core_to_its_limit() {
+    let (server, port) = node(&["--merge-shards", "no"]);
+    let is_on_first_core = |key: &String| {
+        ok(&mut server.client(), &format!("SET {key} 1"));
+        server.client().info("cores", "core0").starts_with("keys=1,")
+    };
+    let key = (0..100).map(|number| format!("hot:{number}")).find(is_on_first_core).expect("a key of the first core");
+    heat(&server, &key);
+    shows_with_names(port, "verdict", &["One key is hot", &key, "Core 0 has it", "A core is at its limit", "Look for a hot key"]);
+}
+
+#[test]
+fn a_node_of_one_core_knows_how_busy_it_is() {
+    let server = Server::following(ONE, &[]);
+    heat(&server, "hot");
+    wait_until("the key is hot", || server.client().run("LATENCY DOCTOR").text().contains("One key is hot"));
+}
+
+#[test]
+fn a_primary_misses_a_replica_until_another_takes_its_place() {
+    let (primary, port) = node(&[]);
+    for _ in 0..2 {
+        let mut replica = Server::following(ONE, &[]);
+        replica.follow(primary.port);
+        shows(port, "replication", "online");
+        assert_eq!(primary.info("kvcore_lost_replica0"), "");
+        replica.kill();
+        shows(port, "verdict", &format!("A replica is missing {} disconnected", address(&replica)));
+    }
+    ok(&mut primary.client(), "CONFIG RESETSTAT");
+    shows(port, "verdict", WELL);
+}
+
+#[test]
+fn a_replica_says_why_its_link_is_down() {
+    let mut primary = Server::following(ONE, &["--requirepass", "secret"]);
+    let (replica, port) = node(&[]);
+    replica.follow(primary.port);
+    shows_with_names(port, "verdict", &["The link to the primary is down", "NOAUTH", "Set masterauth"]);
+    ok(&mut replica.client(), "CONFIG SET masterauth wrong");
+    shows_with_names(port, "verdict", &["The link to the primary is down", "WRONGPASS", "Check masterauth"]);
+    ok(&mut replica.client(), "CONFIG SET masterauth secret");
+    shows(port, "verdict", WELL);
+    primary.kill();
+    shows_with_names(port, "verdict", &["The link to the primary is down", "Connection refused", "Start the primary"]);
+}
+
+#[test]
+fn the_error_of_a_link_does_not_repeat_the_password() {
+    let primary = Server::following(ONE, &["--rename-command", "AUTH", "OTHER"]);
+    let replica = Server::following(ONE, &["--masterauth", "secret"]);
+    replica.follow(primary.port);
+    wait_until("the login fails", || replica.info("kvcore_master_link_error") == "Unable to AUTH to MASTER: -ERR");
+}
+
+#[test]
+fn the_bars_of_an_empty_node_are_empty() {
+    let (_server, port) = node(&["--maxmemory", "200mb"]);
+    let page = get(port, "/", &[]).body;
+    let (_, rest) = page.split_once("id=\"memory\"").expect("the section");
+    let bars = rest.split("</table>").next().unwrap_or_default().split("<rect width=\"").skip(1);
+    let percents: Vec<f64> = bars.filter_map(|bar| bar.split_once('%')?.0.parse().ok()).collect();
+    assert!(percents.len() == 9 && percents.iter().all(|percent| *percent < 20.0), "{percents:?}");
+}
+
+#[test]
+fn a_restart_keeps_the_age_of_the_snapshot() {
+    let (mut server, port) = node(&[]);
+    ok(&mut server.client(), "SAVE");
+    let saved = server.info_number("kvcore_snapshot_time");
+    wait_until("a second has passed", || server.info_number("server_time_usec") / 1_000_000 > saved);
+    server.kill();
+    server.start_again();
+    assert!((1..=saved).contains(&server.info_number("kvcore_snapshot_time")));
+    shows(port, "persistence", "s ago");
+}
+
+#[test]
+fn names_are_shown_with_escapes_and_whole_characters() {
+    let (server, port) = node(&["--slowlog-log-slower-than", "0"]);
+    let long = format!("a{}", "ж".repeat(100));
+    for key in [&b"id:\xff\x00"[..], long.as_bytes()] {
+        assert!(!server.client().command(&[&b"SET"[..], key, b"1"]).is_error());
+    }
+    ok(&mut server.client(), "CONFIG SET slowlog-log-slower-than -1");
+    for id in ["data", "slow"] {
+        shows_with_names(port, id, &[r"id:\xff\x00", "жж..."]);
+    }
+    assert!(!get(port, "/page/update?keys=yes", &[]).body.contains('\u{fffd}'));
 }
 
 #[test]
@@ -194,7 +335,6 @@ fn synchronizations_and_a_failover_are_events_on_both_sides() {
     shows(of_new, "events", &format!("The replica {at_old} is online."));
     old.kill();
     shows(of_new, "events", &format!("The replica {at_old} has disconnected."));
-    shows(of_new, "verdict", WELL);
 
     ok(&mut new.client(), "ACL SETUSER nobody on >word");
     assert!(!section(&get(of_new, "/", &[&basic("nobody:word")]).body, "events").contains(&at_old));

@@ -6,6 +6,7 @@ use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::diagnosis::timeline::{INTERVAL_MS, Interval, SPAN_MS};
 use crate::core::diagnosis::top_keys::TopKeys;
+use crate::core::shared::PerCore;
 use crate::observe::latency::LatencyMonitor;
 use kvconfig::values::{AppendFsync, MergeShards};
 use kvshard::command::Command;
@@ -76,6 +77,7 @@ pub(super) fn evidence(core: &Core, top_keys: Vec<[TopKeys; 2]>) -> Evidence {
     Evidence {
         now: view.now(),
         intervals: timeline.intervals().cloned().collect(),
+        scripts: cores.iter().filter_map(PerCore::script).map(|script| (view.steady() - script.began_ms, script)).collect(),
         hot_keys: hot_keys.collect(),
         load_percents: cores.iter().map(|core| core.load_percent.load(Relaxed)).collect(),
         merged_after: timeline.last_spanning().filter(|_| has_merged),
@@ -108,7 +110,8 @@ fn write_report(evidence: &Evidence, audience: &Audience, r: &mut Reply<'_>) {
 }
 
 fn write_interval(Interval { began_ms, p99_nanos, activity }: &Interval, audience: &Audience, r: &mut Reply<'_>) {
-    r.map(7 + usize::from(activity.slowest.is_some()));
+    let slowest = activity.slow.iter().map(|calls| &calls.slowest).max_by_key(|call| call.nanos);
+    r.map(7 + usize::from(slowest.is_some()));
     r.integer_entry("began-ms", *began_ms);
     r.integer_entry("commands", activity.counts.commands as i64);
     r.integer_entry("p99-usec", p99_nanos.div_ceil(1000) as i64);
@@ -116,10 +119,10 @@ fn write_interval(Interval { began_ms, p99_nanos, activity }: &Interval, audienc
     r.integer_entry("disk-usec", activity.disk_wait_ms as i64 * 1000);
     r.integer_entry("save", activity.has_saved.into());
     r.integer_entry("failover", activity.has_failed_over.into());
-    if let Some(call) = &activity.slowest {
+    if let Some(call) = slowest {
         r.bulk(b"slow");
         r.map(4);
-        r.integer_entry("calls", activity.slow_calls as i64);
+        r.integer_entry("calls", activity.slow.iter().map(|calls| calls.count as i64).sum());
         r.integer_entry("at-ms", call.at_ms);
         r.text_entry("command", &shown(call.command));
         r.bulk(b"subject");

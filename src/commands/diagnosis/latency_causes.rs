@@ -1,13 +1,16 @@
 //! The rules that name a cause of latency: pure functions of the evidence. docs/diagnosis.md lists their thresholds.
 
 use super::finding::{Finding, Level, Subject, percent};
-use crate::core::diagnosis::timeline::{Activity, CallKind, INTERVAL_MS, Interval, SlowCall};
+use crate::core::diagnosis::timeline::{Activity, CallKind, INTERVAL_MS, Interval, SlowCall, SlowCalls};
+use crate::core::shared::ScriptFacts;
+use kvops::monitor::BUSY_SCRIPT;
 use kvshard::keyspace::census::ShortName;
 
 /// For so long a single event stays a finding. Rates are those of the shorter span.
 const EVENTS_MS: i64 = 300_000;
 const RATES_MS: i64 = 60_000;
-/// Slow commands are a finding if one takes this long, or those of an interval do together.
+/// Slow commands are a finding if one takes this long, or those of an interval do together. Of the latter, each kind with a third of
+/// the time is named.
 const CALL_NANOS: u64 = 200_000_000;
 const CALLS_NANOS: u64 = 2_000_000_000;
 const BUSY_PERCENT: u64 = 75;
@@ -33,6 +36,8 @@ pub(super) struct Evidence {
     /// Milliseconds since 1970.
     pub now: i64,
     pub intervals: Vec<Interval>,
+    /// The long scripts that are running, each after the milliseconds that it has taken so far.
+    pub scripts: Vec<(i64, ScriptFacts)>,
     /// The hottest is first.
     pub hot_keys: Vec<HotKey>,
     /// By core.
@@ -59,15 +64,40 @@ impl Evidence {
     pub(super) fn findings(&self) -> Vec<Finding> {
         let slow = [CallKind::Script, CallKind::Other, CallKind::Trivial].map(|kind| self.slow_calls(kind));
         let others = [self.slow_log(), self.slow_tier(), self.heavy_eviction(), self.spanning_commands(), self.hot_key()];
-        let mut findings: Vec<_> = slow.into_iter().chain(others).flatten().collect();
+        let mut findings: Vec<_> = [self.running_script()].into_iter().chain(slow).chain(others).flatten().collect();
         findings.sort_by_key(|finding| finding.level);
         findings
     }
 
+    fn running_script(&self) -> Option<Finding> {
+        let (ms, script) = self.scripts.iter().max_by_key(|(ms, _)| *ms)?;
+        let ms = u64::try_from(*ms).ok().filter(|ms| *ms >= CALL_NANOS / 1_000_000)?;
+        let remedy = if script.is_of_primary {
+            "It comes from the primary, so it cannot be killed. Wait for it, or end the node with SHUTDOWN NOSAVE."
+        } else if script.has_written {
+            "It has written, so it cannot be killed. Wait for it, or end the node with SHUTDOWN NOSAVE, \
+             which loses the data that no file or replica has."
+        } else if script.is_function {
+            "It has not written, so FUNCTION KILL ends it."
+        } else {
+            "It has not written, so SCRIPT KILL ends it."
+        };
+        Some(Finding {
+            level: Level::Warning,
+            title: BUSY_SCRIPT,
+            evidence: format!("It has been running for {}.", duration(ms)),
+            remedy,
+            subject: script.command.args().get(1).map(|name| Subject::Script(ShortName::of(name))),
+        })
+    }
+
     fn slow_calls(&self, kind: CallKind) -> Option<Finding> {
-        let slowest = self.recent(EVENTS_MS).filter_map(|activity| Some((activity.slowest.as_deref()?, activity)));
-        let grave = slowest.filter(|(call, activity)| call.nanos >= CALL_NANOS || activity.slow_nanos >= CALLS_NANOS);
-        let (call, activity) = grave.filter(|(call, _)| call.kind == kind).max_by_key(|(call, _)| call.nanos)?;
+        let grave = self.recent(EVENTS_MS).filter_map(|activity| {
+            let calls = activity.slow.iter().find(|calls| calls.slowest.kind == kind)?;
+            let all_nanos = activity.slow_nanos();
+            (calls.slowest.nanos >= CALL_NANOS || (all_nanos >= CALLS_NANOS && 3 * calls.nanos >= all_nanos)).then_some(calls)
+        });
+        let SlowCalls { count, nanos, slowest: call } = grave.max_by_key(|calls| calls.slowest.nanos)?;
         let (title, remedy) = match kind {
             CallKind::Script => (
                 "A slow script holds up other clients",
@@ -84,9 +114,8 @@ impl Evidence {
         };
         let ago_s = (self.now - call.at_ms).max(0) / 1000;
         let mut evidence = format!("{} took {}, {ago_s} s ago.", shown(call.command), duration(call.nanos / 1_000_000));
-        if activity.slow_calls > 1 {
-            let together = duration(activity.slow_nanos / 1_000_000);
-            evidence += &format!(" {} slow calls took {together} around then.", activity.slow_calls);
+        if *count > 1 {
+            evidence += &format!(" {count} slow calls took {} around then.", duration(nanos / 1_000_000));
         }
         Some(Finding { level: Level::Warning, title, evidence, remedy, subject: subject_of(call) })
     }
@@ -221,15 +250,23 @@ mod tests {
         evidence.findings().iter().map(|finding| format!("{:?}: {}", finding.level, finding.title)).collect()
     }
 
+    fn calls(kind: CallKind, ms: u64, count: u64) -> SlowCalls {
+        let slowest = SlowCall { command: "x", kind, subject: None, nanos: ms * 1_000_000, at_ms: 0 };
+        SlowCalls { count, nanos: slowest.nanos * count, slowest }
+    }
+
+    #[test]
+    fn a_slower_command_does_not_hide_slow_scripts() {
+        let both = |scripts, command| titles(evidence(|activity| activity.slow = vec![scripts, command]));
+        let single = both(calls(CallKind::Script, 300, 1), calls(CallKind::Other, 5000, 1));
+        assert!(single.contains("slow script") && single.contains("slow command"), "{single}");
+        let many = both(calls(CallKind::Script, 30, 100), calls(CallKind::Other, 40, 1));
+        assert_eq!(many, "Warning: A slow script holds up other clients");
+    }
+
     #[test]
     fn slow_calls_count_alone_or_together_and_for_a_while() {
-        let slow = |kind, ms: u64, calls| {
-            evidence(|activity| {
-                let nanos = ms * 1_000_000;
-                activity.slowest = Some(Box::new(SlowCall { command: "x", kind, subject: None, nanos, at_ms: 0 }));
-                activity.slow_nanos = nanos * calls;
-            })
-        };
+        let slow = |kind, ms, count| evidence(|activity| activity.slow = vec![calls(kind, ms, count)]);
         assert_eq!(titles(slow(CallKind::Other, 30, 5)), "");
         assert_eq!(titles(slow(CallKind::Other, 30, 100)), "Warning: A slow command holds up other clients");
         assert_eq!(titles(slow(CallKind::Trivial, 300, 1)), "Warning: A core has had to wait for its CPU");

@@ -234,7 +234,7 @@ pub(crate) fn cores(f: &Figures, text: &mut String) {
             text,
             "core{id}:keys={},connections={},blocked={},commands={},ops_per_sec={},hops={},net_in={},net_out={},\
              table_bytes={},clients_bytes={},cpu_sys_usec={},cpu_user_usec={},wakes={},visits={},lock_waits={},\
-             fsyncs={},fsync_ms={}\r\n",
+             fsyncs={},fsync_ms={},busy_percent={}\r\n",
             core.keys(),
             core.clients.connected,
             core.clients.blocked,
@@ -252,6 +252,7 @@ pub(crate) fn cores(f: &Figures, text: &mut String) {
             counters.mesh.lock_waits,
             core.sync_times.count,
             core.sync_times.total_ms,
+            f.node.per_core[id].load_percent.load(Ordering::Relaxed),
         );
     }
 }

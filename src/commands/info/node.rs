@@ -4,6 +4,7 @@ use super::figures::Figures;
 use super::{human, lines, ratio, yes};
 use crate::core::shared::PerCore;
 use crate::exchange::functions::Functions;
+use crate::exchange::lost_replicas::LostReplica;
 use crate::exchange::persistence::{LoadProgress, Saving};
 use crate::exchange::phase::Phase;
 use crate::exchange::replication::Upstream;
@@ -312,6 +313,7 @@ pub(crate) fn persistence(f: &Figures, text: &mut String) {
         "module_fork_in_progress" => 0,
         "module_fork_last_cow_size" => 0,
         "backup_in_progress" => u8::from(persistence.backup().state.is_in_progress()),
+        "kvcore_snapshot_time" => persistence.snapshot_s.load(Ordering::Relaxed),
     );
     let (settled, base) = (aof.settled.bytes, aof.base_bytes);
     let is_scheduled = aof.scheduled;
@@ -388,6 +390,10 @@ pub(crate) fn replication(f: &Figures, text: &mut String) {
         }
         text.push_str("\r\n");
     }
+    for (number, LostReplica { ip, port, since_ms }) in facts.lost_replicas.iter().enumerate() {
+        let seconds = (f.steady - *since_ms).max(0) / 1000;
+        let _infallible = write!(text, "kvcore_lost_replica{number}:ip={ip},port={port},seconds={seconds}\r\n");
+    }
     let (offset, backlog) = replication.place();
     let (first_byte, len) = backlog.unwrap_or_default();
     lines!(text,
@@ -428,6 +434,9 @@ fn following(f: &Figures, upstream: &Upstream, text: &mut String) {
     }
     if let Some(seconds) = upstream.down_since_s {
         lines!(text, "master_link_down_since_seconds" => seconds,);
+    }
+    if let Some(error) = &upstream.link_error {
+        lines!(text, "kvcore_master_link_error" => error.replace(char::is_control, " "),);
     }
     if let Some(error) = &upstream.sync_error {
         lines!(text, "kvcore_master_sync_error" => error.replace(char::is_control, " "),);

@@ -131,6 +131,7 @@ impl Coordinator {
         resumption::restore_stream(&self.node, stored.map(Into::into));
         if self.load_rdb(path, rules, LoadTo::Shards)?.is_some() {
             disk.adopt(path);
+            self.node.persistence.snapshot_s.store(rdb::created_s(path), Ordering::Relaxed);
             log::notice(&format!("DB loaded from disk: {:.3} seconds", began.elapsed().as_secs_f64()));
         }
         Ok(Loaded { manifest, found: Found { exact: stored, ..Found::default() }, member, ..Loaded::default() })

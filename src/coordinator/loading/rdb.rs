@@ -67,6 +67,12 @@ pub(super) fn position_of(path: &Path) -> Option<Position> {
     stored.position()
 }
 
+/// When a snapshot was made, in seconds since 1970; 0 if the file does not say.
+pub(super) fn created_s(path: &Path) -> i64 {
+    let fields = crate::persistence::rdb_input::header_fields(path);
+    fields.iter().find(|(name, _)| name == b"ctime").map_or(0, |(_, value)| number(&String::from_utf8_lossy(value)))
+}
+
 impl Session<'_> {
     /// Reads an RDB up to its end, and waits until it is installed. What follows in the file is left in the source.
     pub(super) fn read_rdb(&mut self, source: &mut Source) -> Result<(), LoadError> {

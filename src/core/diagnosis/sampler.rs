@@ -3,7 +3,7 @@
 //! A command pays for a countdown. The gap between samples is random, so that it follows no pattern of a pipeline, and grows with the
 //! commands of the present second: a quiet core samples all, and one with a million about 700. A sample stands for its gap.
 
-use super::timeline::{Activity, CallKind, Counts, SlowCall, Timeline};
+use super::timeline::{Activity, CallKind, Counts, SlowCall, SlowCalls, Timeline};
 use super::top_keys::TopKeys;
 use crate::core::counters::{BUCKETS, bucket};
 use crate::core::registry::{Plan, Registered};
@@ -103,7 +103,8 @@ impl Sampler {
         let earlier = std::mem::replace(&mut self.totals, totals);
         activity.counts = totals.combined(earlier, |total, earlier| total.checked_sub(earlier).unwrap_or(total));
         // During a slow command the core does not see that the disk is done.
-        let blind_ms = (activity.slow_nanos + std::mem::replace(&mut self.earlier_slow_nanos, activity.slow_nanos)) / 1_000_000;
+        let slow_nanos = activity.slow_nanos();
+        let blind_ms = (slow_nanos + std::mem::replace(&mut self.earlier_slow_nanos, slow_nanos)) / 1_000_000;
         activity.disk_wait_ms = disk_wait_ms.saturating_sub(blind_ms);
         activity.counts.sync_ms = activity.counts.sync_ms.saturating_sub(blind_ms);
         timeline.add(now.to_wall_ms(), &activity, &self.histogram);
@@ -144,11 +145,6 @@ impl Sampler {
     }
 
     fn note_slow(&mut self, command: &'static Registered, args: Args<'_>, used: &SlotUse) {
-        self.activity.slow_calls += 1;
-        self.activity.slow_nanos += used.nanos;
-        if used.nanos <= self.activity.slowest_nanos() {
-            return;
-        }
         let kind = if command.is_script() {
             CallKind::Script
         } else if command.flags().has(Flags::FAST) && used.bytes_in + used.bytes_out <= TRIVIAL_BYTES_MAX {
@@ -159,7 +155,7 @@ impl Sampler {
         let subject = if command.is_script() { args.get(1) } else { command.keys_in(args, &mut self.key_uses).next() };
         let subject = subject.map(ShortName::of);
         let call = SlowCall { command: command.spec.name, kind, subject, nanos: used.nanos, at_ms: wall_ms() };
-        self.activity.slowest = Some(Box::new(call));
+        self.activity.add_slow(&SlowCalls { count: 1, nanos: used.nanos, slowest: call });
     }
 }
 

@@ -31,10 +31,8 @@ pub(crate) struct Activity {
     pub counts: Counts,
     /// The longest command that was sampled or slow.
     pub longest_nanos: u64,
-    /// The slow commands: their number, their time, and the slowest.
-    pub slow_calls: u64,
-    pub slow_nanos: u64,
-    pub slowest: Option<Box<SlowCall>>,
+    /// The slow commands, with at most one entry for each [`CallKind`], so that no kind hides another.
+    pub slow: Vec<SlowCalls>,
     /// The requests that have held keys of several cores, and the command of the last.
     pub spanning: u64,
     pub last_spanning: Option<&'static str>,
@@ -55,6 +53,14 @@ pub(crate) struct Counts {
     pub sync_ms: u64,
     pub tier_reads: u64,
     pub tier_read_nanos: u64,
+}
+
+/// Slow commands of one kind: their number, their time together, and the slowest.
+#[derive(Clone, Copy)]
+pub(crate) struct SlowCalls {
+    pub count: u64,
+    pub nanos: u64,
+    pub slowest: SlowCall,
 }
 
 #[derive(Clone, Copy)]
@@ -132,10 +138,8 @@ impl Activity {
     pub(crate) fn add(&mut self, other: &Activity) {
         self.counts = self.counts.combined(other.counts, u64::saturating_add);
         self.longest_nanos = self.longest_nanos.max(other.longest_nanos);
-        self.slow_calls += other.slow_calls;
-        self.slow_nanos += other.slow_nanos;
-        if other.slowest_nanos() > self.slowest_nanos() {
-            self.slowest.clone_from(&other.slowest);
+        for calls in &other.slow {
+            self.add_slow(calls);
         }
         self.spanning += other.spanning;
         self.last_spanning = other.last_spanning.or(self.last_spanning);
@@ -144,8 +148,22 @@ impl Activity {
         self.has_failed_over |= other.has_failed_over;
     }
 
-    pub(super) fn slowest_nanos(&self) -> u64 {
-        self.slowest.as_ref().map_or(0, |call| call.nanos)
+    pub(super) fn add_slow(&mut self, calls: &SlowCalls) {
+        let Some(own) = self.slow.iter_mut().find(|own| own.slowest.kind == calls.slowest.kind) else {
+            // An hour of these is kept, mostly with one entry.
+            self.slow.reserve_exact(1);
+            return self.slow.push(*calls);
+        };
+        own.count += calls.count;
+        own.nanos += calls.nanos;
+        if calls.slowest.nanos > own.slowest.nanos {
+            own.slowest = calls.slowest;
+        }
+    }
+
+    /// The time of all slow commands together.
+    pub(crate) fn slow_nanos(&self) -> u64 {
+        self.slow.iter().map(|calls| calls.nanos).sum()
     }
 }
 

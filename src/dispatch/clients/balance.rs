@@ -134,14 +134,14 @@ impl Balancer {
     pub(crate) fn balance(&mut self, view: &CoreView, connections: &mut Connections) {
         let now = view.time.nanos();
         let passed = now - self.began;
-        if view.node().cores == 1 || passed < if self.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
+        if passed < if self.is_shifting { SHIFTING_NANOS } else { MEASURED_NANOS } {
             return;
         }
         let cpu = thread_cpu_nanos();
         // Load is CPU time over CPU time plus sleep: time during which other threads had the CPU does not count.
         let worked = cpu - self.cpu_at_begin;
         let percent = worked * 100 / (worked + self.slept).max(1);
-        let is_full = percent >= FULL_PERCENT && self.demand.is_crowd(worked);
+        let is_full = view.node().cores > 1 && percent >= FULL_PERCENT && self.demand.is_crowd(worked);
         let is_spare = self.demand.reads > 0 && reserve_first_core(view, percent);
         *self = Balancer { is_full, is_spare, is_shifting: false, ..self.anew(view, cpu) };
         view.own_state().load_percent.store(percent, Ordering::Relaxed);

@@ -25,6 +25,9 @@ pub(crate) struct Clients {
     pub sentinel: Option<Client>,
 }
 
+/// Browsers show this when their login dialog is cancelled.
+const WHICH_USER: &str = "For the password of requirepass, the user name is \"default\".";
+
 struct Credentials {
     user: Vec<u8>,
     password: Vec<u8>,
@@ -70,8 +73,8 @@ async fn client(connect: &Connect, caller: Caller, credentials: Option<&Credenti
     }
     let Value::Error(error) = reply else { return Ok(client) };
     Err(match error.split(' ').next() {
-        Some("NOAUTH") => Refusal(StatusCode::UNAUTHORIZED, "The name and password of a user of this node are needed.".into()),
-        Some("WRONGPASS") => Refusal(StatusCode::UNAUTHORIZED, "The name or the password is wrong.".into()),
+        Some("NOAUTH") => Refusal(StatusCode::UNAUTHORIZED, format!("The node needs a user name and a password. {WHICH_USER}")),
+        Some("WRONGPASS") => Refusal(StatusCode::UNAUTHORIZED, format!("The user name or the password is wrong. {WHICH_USER}")),
         Some("DENIED") => {
             Refusal(StatusCode::FORBIDDEN, "The node has no password, and protected-mode admits only this host.".into())
         }

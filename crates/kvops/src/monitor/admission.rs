@@ -43,6 +43,8 @@ pub(super) const CLUSTER_DOWN: &str = "The cluster is down";
 pub(super) const NO_MAJORITY: &str = "The node has no majority";
 pub(super) const NO_SEAT: &str = "The node has no seat in its group";
 pub(super) const ENDING: &str = "The node is shutting down";
+/// The node's own finding on a running script has this title too, so the page shows the two as one.
+pub const BUSY_SCRIPT: &str = "The node is busy with a script";
 
 /// The beginning of an error, a title, and advice. The first row that fits counts.
 const REASONS: [(&str, &str, &str); 10] = [
@@ -55,7 +57,7 @@ const REASONS: [(&str, &str, &str); 10] = [
     ("MOVED", "The node has no slots", "Clients are sent to other nodes."),
     ("MASTERDOWN", LINK_DOWN, "The reason is replica-serve-stale-data no."),
     ("LOADING", LOADING, "That ends with the load."),
-    ("BUSY", "The node is busy with a script", "SCRIPT KILL or FUNCTION KILL ends it."),
+    ("BUSY", BUSY_SCRIPT, "SCRIPT KILL or FUNCTION KILL ends it. Once it has written, only SHUTDOWN NOSAVE does."),
 ];
 
 impl Admission {

@@ -14,7 +14,7 @@ mod routes;
 mod server;
 mod stuck;
 
-pub use admission::{Admission, Outcome, Wait};
+pub use admission::{Admission, BUSY_SCRIPT, Outcome, Wait};
 pub use server::{DESCRIPTORS_MAX, Monitor};
 pub use stuck::{Importance, StuckThread};
 
@@ -79,6 +79,8 @@ pub struct Status {
     /// The node's group of `replication-commit majority` has formed, and the node is no voter in it. False while the group forms:
     /// a rolling update that turns the mode on has to reach all nodes first.
     pub lacks_seat: bool,
+    /// `repl-ping-replica-period`. A replica takes its own for that of its primary.
+    pub ping_period_s: u32,
     pub encryption: Encryption,
 }
 

@@ -97,6 +97,7 @@ mod tests {
             is_ending: false,
             has_skipped_writes: false,
             lacks_seat: false,
+            ping_period_s: 10,
             encryption: Encryption::default(),
         }
     }

@@ -26,7 +26,10 @@ impl From<Refusal> for Response {
         let mut response = text_response(text);
         *response.status_mut() = status;
         let (name, value) = match status {
-            StatusCode::UNAUTHORIZED => (header::WWW_AUTHENTICATE, r#"Basic realm="kvcore", charset="UTF-8""#),
+            StatusCode::UNAUTHORIZED => (
+                header::WWW_AUTHENTICATE,
+                r#"Basic realm="kvcore (with requirepass, the user name is default)", charset="UTF-8""#,
+            ),
             StatusCode::METHOD_NOT_ALLOWED => (header::ALLOW, "GET, HEAD"),
             _ => return response,
         };

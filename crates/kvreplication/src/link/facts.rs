@@ -108,6 +108,11 @@ impl Link {
         self.refused.as_ref().map(|refused| refused.reason.as_str())
     }
 
+    /// Why the last attempt to reach the primary has failed. `None`: none has failed since the primary last accepted this replica.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
     /// The time from the primary's offer of the last data set that was loaded to the end of that load.
     pub fn last_sync_ms(&self) -> Option<i64> {
         self.last_sync_ms

@@ -63,7 +63,7 @@ impl Link {
             Ok(Some(line)) => line,
             Ok(None) => return false,
             Err(_) => {
-                warning(out, step.no_response().to_owned());
+                self.note_failure(out, step.no_response().to_owned());
                 self.hang_up(out);
                 return false;
             }
@@ -73,6 +73,8 @@ impl Link {
             HandshakeStage::Ping => return self.pong(&text, out),
             HandshakeStage::Auth if text.starts_with('-') => {
                 warning(out, format!("Unable to AUTH to MASTER: {text}"));
+                // Only the code: the error of an unknown command repeats the password.
+                self.failure = Some(format!("Unable to AUTH to MASTER: {}", text.split(' ').next().unwrap_or_default()));
                 self.hang_up(out);
                 return false;
             }
@@ -125,10 +127,9 @@ impl Link {
             _ if text.starts_with('$') => return true,
             _ if text.starts_with('-') => notice(out, &format!("(Non critical) Master does not tell its node id: {text}")),
             Some(wanted) if wanted != text => {
-                warning(
-                    out,
-                    format!("The node at the master's address is {}, not {wanted}. Keeping the data.", text.escape_debug()),
-                );
+                let line =
+                    format!("The node at the master's address is {}, not {wanted}. Keeping the data.", text.escape_debug());
+                self.note_failure(out, line);
                 self.hang_up(out);
                 return false;
             }
@@ -164,7 +165,7 @@ impl Link {
     fn pong(&mut self, text: &str, out: &mut Vec<Output>) -> bool {
         let fine = ["+", "-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
         if !fine.iter().any(|start| text.starts_with(start)) {
-            warning(out, format!("Error reply to PING from master: '{text}'"));
+            self.note_failure(out, format!("Error reply to PING from master: '{text}'"));
             self.hang_up(out);
             return false;
         }
@@ -250,17 +251,18 @@ impl Link {
             return false;
         }
         if text == NO_HISTORY {
-            warning(out, super::EMPTY_MASTER.to_owned());
+            self.note_failure(out, super::EMPTY_MASTER.to_owned());
             self.back_off(now, super::EMPTY_MASTER, out);
             return false;
         }
         if text.strip_prefix('-').is_some_and(|error| error.starts_with(WRONG_GROUP)) {
-            warning(out, format!("Keeping the data. The node at the master's address says: {}", text.escape_debug()));
+            self.note_failure(out, format!("Keeping the data. The node at the master's address says: {}", text.escape_debug()));
             self.hang_up(out);
             return false;
         }
         if text.starts_with("-NOMASTERLINK") || text.starts_with("-LOADING") {
             notice(out, &format!("Master is currently unable to PSYNC but should be in the future: {text}"));
+            self.failure = Some(format!("Master is currently unable to PSYNC: {text}"));
             self.hang_up(out);
             return false;
         }
@@ -281,11 +283,12 @@ impl Link {
         let id = words.next().and_then(|word| ReplId::parse(word.as_bytes()));
         let offset = words.next().and_then(|word| word.parse::<i64>().ok()).and_then(|offset| u64::try_from(offset).ok());
         let (Some(id), Some(offset)) = (id, offset) else {
-            warning(out, "Master replied with wrong +FULLRESYNC syntax.".to_owned());
+            self.note_failure(out, "Master replied with wrong +FULLRESYNC syntax.".to_owned());
             self.hang_up(out);
             return false;
         };
         notice(out, &format!("Full resync from master: {id}:{offset}"));
+        self.failure = None;
         self.last_io_ms = now;
         self.state = State::Transfer(Transfer::new(Some((id, Offset(offset))), now));
         true
@@ -308,6 +311,7 @@ impl Link {
     pub(super) fn stream_begins(&mut self, out: &mut Vec<Output>) {
         self.state = State::Connected;
         (self.down_since_ms, self.refused) = (None, None);
+        self.failure = None;
         out.push(Output::History(HistoryChange::LinkUp));
     }
 }

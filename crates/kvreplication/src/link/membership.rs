@@ -92,6 +92,7 @@ impl Link {
         };
         if !is_right {
             notice(out, &format!("Master does not offer the group's history, will try later: {}", reply.escape_debug()));
+            self.failure = Some(format!("Master does not offer the group's history: {}", reply.escape_debug()));
             self.hang_up(out);
         }
         !is_right

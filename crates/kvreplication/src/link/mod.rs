@@ -113,6 +113,8 @@ pub struct Link {
     /// When the stream was lost; `None`: it is up, or never was.
     down_since_ms: Option<i64>,
     refused: Option<Refused>,
+    /// See [`Link::failure`].
+    failure: Option<String>,
     /// How long the last successful full synchronization took; `None`: there was none.
     last_sync_ms: Option<i64>,
     next_cron_ms: i64,
@@ -142,6 +144,7 @@ impl Link {
             last_io_ms: 0,
             down_since_ms: None,
             refused: None,
+            failure: None,
             last_sync_ms: None,
             next_cron_ms: i64::MIN,
             newline_ms: i64::MIN,
@@ -185,6 +188,7 @@ impl Link {
             }
         }
         (self.primary, self.refused) = (Some(primary), None);
+        self.failure = None;
         self.connect(now, "Connecting to MASTER", "", out);
     }
 
@@ -250,9 +254,15 @@ impl Link {
 
     // ---- the connection ----
 
+    /// Logs why the link is down, and keeps the line for INFO. It must name no key or password.
+    fn note_failure(&mut self, out: &mut Vec<Output>, line: String) {
+        self.failure = Some(line.clone());
+        warning(out, line);
+    }
+
     fn connect_failed(&mut self, reason: &str, out: &mut Vec<Output>) {
         if matches!(self.state, State::Connecting) {
-            warning(out, format!("Error condition on socket for SYNC: {reason}"));
+            self.note_failure(out, format!("Error condition on socket for SYNC: {reason}"));
             self.state = State::Connect;
         }
     }
@@ -264,11 +274,12 @@ impl Link {
             State::Handshake(step) => {
                 let line = step.no_response();
                 warning(out, format!("Failed to read response from the server: {reason}"));
-                warning(out, line.to_owned());
+                self.note_failure(out, line.to_owned());
                 self.hang_up(out);
             }
             State::Transfer(transfer) => {
-                warning(out, transfer.broken_line(reason));
+                let line = transfer.broken_line(reason);
+                self.note_failure(out, line);
                 self.retry(now, out);
             }
             // The data set was fully received. The link reconnects for the stream after the load.
@@ -349,16 +360,16 @@ impl Link {
         let is_late = now.saturating_sub(self.last_io_ms) > i64::from(self.config.repl_timeout_s) * 1000;
         match &self.state {
             State::Connecting | State::Handshake(_) if is_late => {
-                warning(out, "Timeout connecting to the MASTER...".to_owned());
+                self.note_failure(out, "Timeout connecting to the MASTER...".to_owned());
                 self.retry(now, out);
             }
             State::Transfer(_) if is_late => {
                 let hint = "If the problem persists try to set the 'repl-timeout' parameter in redis.conf to a larger value.";
-                warning(out, format!("Timeout receiving bulk data from MASTER... {hint}"));
+                self.note_failure(out, format!("Timeout receiving bulk data from MASTER... {hint}"));
                 self.retry(now, out);
             }
             State::Connected if is_late => {
-                warning(out, "MASTER timeout: no data nor PING received...".to_owned());
+                self.note_failure(out, "MASTER timeout: no data nor PING received...".to_owned());
                 self.lost(now, out);
             }
             State::Connect if self.refused.as_ref().is_some_and(|refused| now < refused.until_ms) => {}

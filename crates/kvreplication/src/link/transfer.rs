@@ -95,7 +95,7 @@ impl Link {
                 notice(out, &format!("MASTER <-> REPLICA sync: receiving {length} bytes from master {place}"));
             }
             (None, None) => {
-                warning(
+                self.note_failure(
                     out,
                     match text.strip_prefix('-') {
                         Some(error) => format!("MASTER aborted replication with an error: {error}"),
@@ -110,6 +110,7 @@ impl Link {
             }
         }
         transfer.to = to;
+        self.failure = None;
         let bytes = if let End::After(length) = transfer.end { Some(length) } else { None };
         let is_same_history = self.position.is_some_and(|position| transfer.goal.is_some_and(|(id, _)| position.id == id));
         if to == LoadTo::Memory {

@@ -2,6 +2,9 @@
 
 /// Longest foreign text that is shown, in characters.
 const TEXT_CHARS_MAX: usize = 200;
+/// The node cuts a name after 126 bytes and a slow command's argument after 128, even inside a character, and appends "...".
+/// So many bytes are left before that character.
+const CUT_BYTES_MIN: usize = 123;
 
 /// A whole number with separators: 1,234,567.
 pub(crate) fn whole(number: f64) -> String {
@@ -57,17 +60,40 @@ pub(crate) fn address(host: &str, port: &str) -> String {
 
 /// Text that a client or a peer has chosen, cut short. Control characters and those that change the direction of writing are spelt out.
 pub(crate) fn text(foreign: &str) -> String {
-    let mut shown = String::new();
-    for (index, character) in foreign.chars().enumerate() {
-        if index == TEXT_CHARS_MAX {
-            return shown + "…";
-        } else if character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            shown.extend(character.escape_default());
-        } else {
-            shown.push(character);
-        }
-    }
-    shown
+    shortened(foreign.chars().map(visible))
+}
+
+/// The same for a key, value or script. Backslashes and bytes that are not UTF-8 are escaped too, so redis-cli can read it back.
+pub(crate) fn name(bytes: &[u8]) -> String {
+    let mut end = 0;
+    let pieces = bytes.utf8_chunks().flat_map(|chunk| {
+        end += chunk.valid().len();
+        let is_late = end >= CUT_BYTES_MIN;
+        end += chunk.invalid().len();
+        let is_unfinished = str::from_utf8(chunk.invalid()).is_err_and(|error| error.error_len().is_none());
+        let is_cut = is_late && is_unfinished && bytes[end..].starts_with(b"...");
+        let characters = chunk.valid().chars().map(|it| if it == '\\' { escaped(b"\\") } else { visible(it) });
+        characters.chain((!is_cut && !chunk.invalid().is_empty()).then(|| escaped(chunk.invalid())))
+    });
+    shortened(pieces)
+}
+
+fn shortened(mut characters: impl Iterator<Item = String>) -> String {
+    let shown: String = characters.by_ref().take(TEXT_CHARS_MAX).collect();
+    if characters.next().is_some() { shown + "…" } else { shown }
+}
+
+fn visible(character: char) -> String {
+    let is_invisible = character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    let text = character.to_string();
+    if is_invisible { escaped(text.as_bytes()) } else { text }
+}
+
+/// As redis-cli shows the bytes, without the quotes.
+fn escaped(bytes: &[u8]) -> String {
+    let mut quoted = Vec::new();
+    kvprotocol::quote(bytes, &mut quoted);
+    String::from_utf8_lossy(&quoted[1..quoted.len() - 1]).into_owned()
 }
 
 #[cfg(test)]
@@ -83,7 +109,17 @@ mod tests {
 
     #[test]
     fn foreign_text_is_short_and_visible() {
-        assert_eq!(text("a\n\u{202e}é"), "a\\n\\u{202e}é");
+        assert_eq!(text("a\n\u{202e}é"), r"a\n\xe2\x80\xaeé");
         assert_eq!(text(&"é".repeat(TEXT_CHARS_MAX + 1)), "é".repeat(TEXT_CHARS_MAX) + "…");
+    }
+
+    #[test]
+    fn names_have_escapes_and_whole_characters() {
+        assert_eq!(name(b"a\xff\0\\x\xd0\xb6\xd0..."), r"a\xff\x00\\xж\xd0...");
+        for character in ["ж", "語", "🔑"] {
+            let long = format!("a{}", character.repeat(70));
+            let cut = [&long.as_bytes()[..126], b"..."].concat();
+            assert_eq!(name(&cut), format!("a{}...", character.repeat(125 / character.len())));
+        }
     }
 }

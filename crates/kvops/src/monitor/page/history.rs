@@ -29,6 +29,8 @@ pub(crate) struct Sample {
     pub network_bytes_per_second: f64,
     /// The share of a CPU that each core has used since the previous sample. Empty after a gap.
     pub loads: Vec<f64>,
+    /// The share of its time in which each core has not slept, by its own latest measurement. Waits for a CPU are left out.
+    busy_shares: Vec<f64>,
 }
 
 /// Points of a line without gaps: a place in the span from 0 to 1, and a value.
@@ -45,6 +47,7 @@ impl Sample {
             clients: info.amount("connected_clients"),
             network_bytes_per_second: 1024.0 * kibibytes,
             loads: Vec::new(),
+            busy_shares: info.lists("core").map(|(_, core)| core.amount("busy_percent") / 100.0).collect(),
         }
     }
 }
@@ -82,6 +85,14 @@ impl History {
         let loads: Vec<f64> =
             self.samples.iter().rev().take(samples).map_while(|sample| sample.loads.get(core).copied()).collect();
         (!loads.is_empty()).then(|| loads.iter().sum::<f64>() / loads.len() as f64)
+    }
+
+    /// A core's mean busy share in the latest `samples`. Each covers only a moment, so this is `None` until there are so many
+    /// since the last gap.
+    pub(crate) fn busy_share(&self, core: usize, samples: usize) -> Option<f64> {
+        let latest = self.samples.iter().rev().take(samples).take_while(|sample| !sample.loads.is_empty());
+        let shares: Vec<f64> = latest.filter_map(|sample| sample.busy_shares.get(core).copied()).collect();
+        (shares.len() == samples).then(|| shares.iter().sum::<f64>() / samples as f64)
     }
 }
 

@@ -18,7 +18,7 @@ use super::{Node, StuckThread};
 use crate::client::within;
 use crate::info::Fields;
 use hyper::StatusCode;
-use hyper::header::HeaderMap;
+use hyper::header::{AUTHORIZATION, HeaderMap};
 use maud::{DOCTYPE, Markup, html};
 use sections::Shown;
 use std::io::ErrorKind;
@@ -61,7 +61,7 @@ pub(crate) async fn document(node: &Node, caller: Caller, headers: &HeaderMap) -
                 link rel="stylesheet" href="page/style.css";
                 script src="page/refresh.js" defer {}
             }
-            body {
+            body data-anonymous[!headers.contains_key(AUTHORIZATION)] {
                 header {
                     h1 { img src="page/icon.svg" alt="" width="22" height="22"; "kvcore" span #host {} }
                     label { input #keys type="checkbox" role="switch" autocomplete="off"; "Show keys and values" }
@@ -76,9 +76,16 @@ pub(crate) async fn document(node: &Node, caller: Caller, headers: &HeaderMap) -
 }
 
 /// The contents of `main`. Keys and values are sent only with `keys=yes`.
+///
+/// A page that was opened without a login sends `anonymous=yes`, and gets 403 instead of 401. The browser would otherwise hold the
+/// answer back behind its login dialog, and the page could not say what has happened.
 pub(crate) async fn update(node: &Node, caller: Caller, headers: &HeaderMap, query: &str) -> Result<Response, Refusal> {
-    let shown = if query.split('&').any(|pair| pair == "keys=yes") { Shown::WithKeys } else { Shown::WithoutKeys };
-    Ok(response(HTML, parts(node, caller, headers, Occasion::Update(shown)).await?.into_string()))
+    let has = |wanted| query.split('&').any(|pair| pair == wanted);
+    let shown = if has("keys=yes") { Shown::WithKeys } else { Shown::WithoutKeys };
+    match parts(node, caller, headers, Occasion::Update(shown)).await {
+        Err(Refusal(StatusCode::UNAUTHORIZED, why)) if has("anonymous=yes") => Err(Refusal(StatusCode::FORBIDDEN, why)),
+        parts => Ok(response(HTML, parts?.into_string())),
+    }
 }
 
 pub(crate) fn style() -> Response {

@@ -3,7 +3,6 @@
 use super::format;
 use maud::{Markup, html};
 use std::cmp::Reverse;
-use std::collections::HashSet;
 
 /// Findings beyond these are only counted.
 const FINDINGS_MAX: usize = 6;
@@ -22,10 +21,12 @@ pub(crate) struct Finding {
     /// Screen readers announce each change of it, so figures belong in `detail`.
     title: String,
     detail: String,
-    /// Empty unless the node has found a cause.
+    /// What the operator can do; may be empty.
     remedy: String,
-    /// The key or script that is meant.
-    subject: Option<String>,
+    /// The key or script that is meant, or how to see it; may be empty.
+    subject: Markup,
+    /// It comes from a report of the node, and may be minutes old.
+    is_cause: bool,
 }
 
 impl Level {
@@ -47,29 +48,39 @@ impl Finding {
             title: format::text(title.as_ref()),
             detail: format::text(detail.as_ref()),
             remedy: String::new(),
-            subject: None,
+            subject: Markup::default(),
+            is_cause: false,
         }
     }
 
-    pub(crate) fn with_remedy(self, remedy: String, subject: Option<String>) -> Finding {
-        Finding { remedy, subject, ..self }
+    pub(crate) fn with_remedy(self, remedy: impl Into<String>) -> Finding {
+        Finding { remedy: remedy.into(), ..self }
+    }
+
+    pub(crate) fn into_cause(self, subject: Markup) -> Finding {
+        Finding { subject, is_cause: true, ..self }
     }
 
     fn explanation(&self) -> Markup {
         html! {
             (self.detail)
-            @if let Some(subject) = &self.subject { " " code.key { (subject) } }
+            (self.subject)
             @if !self.remedy.is_empty() { " " span.remedy { (self.remedy) } }
         }
     }
 }
 
-/// `facts`: what kind of node this is, in a few words each. Of findings with one title, the first is shown.
-pub(crate) fn render(mut findings: Vec<Finding>, facts: &[String]) -> Markup {
-    let mut titles = HashSet::new();
-    findings.retain(|finding| titles.insert(finding.title.clone()));
+/// `facts`: what kind of node this is, in a few words each. Of findings with one title, the first is shown, at the gravest level.
+pub(crate) fn render(all: Vec<Finding>, facts: &[String]) -> Markup {
+    let mut findings: Vec<Finding> = Vec::new();
+    for finding in all {
+        match findings.iter_mut().find(|first| first.title == finding.title) {
+            Some(first) => first.level = first.level.max(finding.level),
+            None => findings.push(finding),
+        }
+    }
     // A cause may be minutes old, so what the node does to its clients now comes first.
-    findings.sort_by_key(|finding| (Reverse(finding.level), !finding.remedy.is_empty()));
+    findings.sort_by_key(|finding| (Reverse(finding.level), finding.is_cause));
     let good = Finding::new(Level::Good, "All is well", "Nothing needs attention.");
     let (first, others) = findings.split_first().unwrap_or((&good, &[]));
     html! {

@@ -61,7 +61,7 @@ pub(crate) fn left_out(shown: usize, all: usize) -> Markup {
 /// A cell with text that a client or a peer has chosen.
 pub(crate) fn foreign(text: &str) -> Markup {
     let text = format::text(text);
-    html! { td { @if text.is_empty() { span.muted { "–" } } @else { span.foreign title=(text) { (text) } } } }
+    html! { td { @if text.is_empty() { span.muted { "–" } } @else { span.foreign { (text) } } } }
 }
 
 /// Shows a share from 0 to 1. The figure must stand beside it.

@@ -1,8 +1,11 @@
 // Fetches the page's contents once a second while it is visible, and merges them into the document.
 // Elements stay in place, so scroll positions, focus, open details and the selection survive.
+// The verdict is always the node's latest, or else says that it is not.
 "use strict";
 
 const PERIOD_MS = 1000;
+// A node that runs answers sooner, if only to say that it is paused or busy.
+const OVERDUE_MS = 5000;
 // Longer than the node's own limit for an answer.
 const TIMEOUT_MS = 20000;
 
@@ -12,11 +15,15 @@ let timer;
 // The request whose answer is wanted.
 let current;
 
+const isLive = () => byId("live").checked && !document.hidden;
+
 function merge(old, fresh) {
   const selection = getSelection();
-  const isSelected = !selection.isCollapsed && selection.containsNode(old, true);
-  // Selected text stands still, and so does the table row around it.
-  if (isSelected && (old.nodeType === Node.TEXT_NODE || old.nodeName === "TR")) return;
+  // A card with selected text stands still as a whole, so that it never mixes old and new facts.
+  if (old.classList?.contains("card") && !selection.isCollapsed && selection.containsNode(old, true)) {
+    old.classList.add("held");
+    return;
+  }
   if (old.nodeType !== Node.ELEMENT_NODE) {
     if (old.nodeValue !== fresh.nodeValue) old.nodeValue = fresh.nodeValue;
     return;
@@ -63,16 +70,29 @@ function showFailure(headline, detail) {
 
 function mark(isCurrent) {
   main.classList.toggle("stale", !isCurrent);
-  document.title = `${byId("headline").textContent} · ${location.host} · kvcore`;
   if (isCurrent) byId("updated").textContent = `Updated at ${new Date().toLocaleTimeString()}`;
+  markLiveness();
+}
+
+// A verdict that is not kept up to date loses its colour, and leaves the tab's title.
+function markLiveness() {
+  main.classList.toggle("paused", !isLive());
+  document.title = `${isLive() ? byId("headline").textContent : "Not live"} · ${location.host} · kvcore`;
+}
+
+function showSilence() {
+  showFailure("The node does not answer", "Its process is stopped or overloaded, or the network is down. This page keeps asking.");
 }
 
 async function refresh() {
   stop();
   const request = (current = new AbortController());
   const limit = setTimeout(() => request.abort(), TIMEOUT_MS);
+  const overdue = setTimeout(showSilence, OVERDUE_MS);
   // Not against the document's URL: fetch refuses one with a password in it.
-  const url = new URL(byId("keys").checked ? "page/update?keys=yes" : "page/update", location.origin + location.pathname);
+  const url = new URL("page/update", location.origin + location.pathname);
+  if (byId("keys").checked) url.searchParams.set("keys", "yes");
+  if ("anonymous" in document.body.dataset) url.searchParams.set("anonymous", "yes");
   try {
     const response = await fetch(url, { signal: request.signal });
     const text = await response.text();
@@ -81,16 +101,18 @@ async function refresh() {
       show(text);
     } else if (response.status === 401 || response.status === 403) {
       // Asking on would fill the ACL log with failed logins.
-      showFailure("The node refuses your login", `${text.slice(0, 200)} Reload the page to log in again.`);
+      showFailure("The node refuses your login", `${text.slice(0, 200)} Reload the page to log in.`);
       return;
     } else {
       showFailure("The node is unreachable", `The answer has the HTTP status ${response.status}. This page keeps asking.`);
     }
   } catch {
     if (request !== current) return;
-    showFailure("The node is unreachable", "It has ended, or the network is down. This page keeps asking.");
+    if (request.signal.aborted) showSilence();
+    else showFailure("The node is unreachable", "It has ended, or the network is down. This page keeps asking.");
   } finally {
     clearTimeout(limit);
+    clearTimeout(overdue);
   }
   schedule(PERIOD_MS);
 }
@@ -103,12 +125,14 @@ function stop() {
 
 function schedule(delayMs) {
   stop();
-  if (byId("live").checked && !document.hidden) timer = setTimeout(refresh, delayMs);
+  if (isLive()) timer = setTimeout(refresh, delayMs);
+  else markLiveness();
 }
 
 byId("keys").addEventListener("change", () => {
   // At once, also if the node does not answer.
   document.querySelectorAll(".arguments, .key").forEach((element) => element.remove());
+  getSelection().removeAllRanges();
   refresh();
 });
 byId("live").addEventListener("change", () => schedule(0));

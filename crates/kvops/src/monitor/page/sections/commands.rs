@@ -53,11 +53,11 @@ pub(crate) async fn slow_log(viewer: &Viewer, client: &mut Client, shown: Shown)
         let [_, at, duration, words, address, name, ..] = entry.items() else { return None };
         // The second word may be a subcommand, but also a key.
         let (command, arguments) = words.items().split_first()?;
-        let arguments: Vec<_> = arguments.iter().map(Value::text).collect();
+        let arguments: Vec<_> = arguments.iter().map(Value::bytes).collect();
         Some(html! {
             td {
                 span.foreign { (format::text(&command.text().to_uppercase())) }
-                @if shown == Shown::WithKeys { code.arguments { (format::text(&arguments.join(" "))) } }
+                @if shown == Shown::WithKeys { code.arguments { (format::name(&arguments.join(&b' '))) } }
             }
             td.n { (micros(number(&duration.text()).unwrap_or_default())) }
             td.n { (seconds(now - number(&at.text()).unwrap_or_default())) " ago" }
@@ -65,6 +65,7 @@ pub(crate) async fn slow_log(viewer: &Viewer, client: &mut Client, shown: Shown)
         })
     });
     let summary = if shown == Shown::WithKeys { "The newest entries" } else { "The newest entries, without arguments" };
-    let body = table("Slow commands", &[Text("Command"), Number("Took"), Number("When"), Text("Client")], rows, 0);
+    let columns = [Text("Command"), Number("Took"), Number("When"), Text("Client")];
+    let body = html! { (table("Slow commands", &columns, rows, 0)) (shown.hint("the arguments")) };
     Ok(Panel { summary: summary.into(), body, findings: Vec::new() })
 }

@@ -58,6 +58,7 @@ fn render(report: Record<'_>, shown: Shown) -> Panel {
             }
             (table("The largest keys", &columns, report.records("largest").into_iter().map(large_key), 0))
         }
+        (shown.hint("the names"))
     };
     let mut summary =
         format!("{} in {}, {} never expires", bytes(report.amount("bytes")), counted(keys, "key"), persistent(report));

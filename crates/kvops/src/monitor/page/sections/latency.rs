@@ -70,7 +70,7 @@ fn slowest(intervals: &[Record<'_>], now: f64, shown: Shown) -> Markup {
     calls.sort_by(|a, b| b.1.total_cmp(&a.1));
     let rows = calls.iter().take(SLOW_ROWS_MAX).map(|(call, took)| {
         html! {
-            td.name { (call.text("command")) @if let Some(name) = call.name("subject", shown) { " " code.key.muted title=(name) { (name) } } }
+            td.name { (call.text("command")) @if let Some(name) = call.name("subject", shown) { " " code.key.muted { (name) } } }
             td.n { (micros(*took)) }
             td.n { (seconds((now - call.amount("at-ms")) / 1000.0)) " ago" }
         }
@@ -93,7 +93,7 @@ pub(crate) fn hot_keys(report: &Value, shown: Shown) -> Panel {
             td.n { (key.text("core")) }
         }
     });
-    let body =
-        table("The hottest keys", &[Text("Key"), Text("Command"), Text("Share"), Number("Uses/s"), Number("Core")], rows, 0);
+    let columns = [Text("Key"), Text("Command"), Text("Share"), Number("Uses/s"), Number("Core")];
+    let body = html! { (table("The hottest keys", &columns, rows, 0)) (shown.hint("the names")) };
     Panel { summary: "From samples of the last ten seconds".into(), body, findings: Vec::new() }
 }

@@ -30,9 +30,11 @@ pub(crate) fn panel(info: &Fields<'_>, admission: &Admission) -> Panel {
             @let account = info.list(&format!("kvcore_memory_{name}"));
             @let size = account.amount("used");
             @let budget = account.amount("budget");
+            // With `maxmemory` a bar shows how full something is, and without it a share of the memory in use.
+            @let room = if limit == 0.0 { used } else if budget > 0.0 { budget } else { limit };
             tr {
                 th scope="row" { (title) }
-                td.wide { (bar(share(size, if limit > 0.0 && budget > 0.0 { budget } else { used }))) }
+                td.wide { (bar(share(size, room))) }
                 td.n { (bytes(size)) }
                 @if limit > 0.0 { td.n { @if budget > 0.0 { "of " (bytes(budget)) } } }
             }

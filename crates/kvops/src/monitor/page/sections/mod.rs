@@ -106,7 +106,7 @@ pub(crate) async fn render(
         if info.is_ok_and(|info| info.has("tiering_status")) {
             all.add("tiering", "Values on disk", of_info(&tiering::panel))?;
         }
-        all.add("replication", "Replication", of_info(&|info| replication::panel(info, shown)))?;
+        all.add("replication", "Replication", of_info(&|info| replication::panel(info, status.ping_period_s, shown)))?;
         all.add("persistence", "Persistence", of_info(&persistence::panel))?;
         add_events_and_tls(&mut all)?;
         if node.connect_sentinel.is_some() {
@@ -132,6 +132,13 @@ pub(crate) async fn render(
         (verdict::render(all.findings, &info.map(overview::facts).unwrap_or_default()))
         div #sections { @for card in all.cards { (card) } }
     })
+}
+
+impl Shown {
+    /// Says how to see something that is hidden. Empty if it is shown.
+    fn hint(self, hidden: &str) -> Markup {
+        html! { @if self == Shown::WithoutKeys { span.hint { "Switch on “Show keys and values” to see " (hidden) "." } } }
+    }
 }
 
 impl Sections {

@@ -14,12 +14,12 @@ pub(crate) fn panel(info: &Fields<'_>) -> Panel {
     ];
     let failed = failures.iter().filter(|(field, ..)| info.text(field) == "err");
     let findings = failed.map(|(_, level, title)| Finding::new(*level, title, "The node's log says why.")).collect();
-    let age = info.amount("server_time_usec") / 1e6 - info.amount("rdb_last_save_time");
+    // `rdb_last_save_time` is the time of the start until a save succeeds.
+    let saved_at = info.amount("kvcore_snapshot_time");
     let saved = match info.text("rdb_last_bgsave_status") {
         "err" => "failed".to_owned(),
-        // `rdb_saves` counts failed saves too, and until one succeeds the time is that of the start.
-        _ if info.amount("rdb_saves") == 0.0 || age >= info.amount("uptime_in_seconds") => "none yet".to_owned(),
-        _ => format!("{} ago", seconds(age)),
+        _ if saved_at <= 0.0 => "none since the start".to_owned(),
+        _ => format!("{} ago", seconds(info.amount("server_time_usec") / 1e6 - saved_at)),
     };
     let body = figures(&[
         ("Last save", saved),
@@ -43,7 +43,8 @@ pub(crate) fn progress(info: &Fields<'_>) -> Markup {
         }
     };
     let mut jobs = Vec::new();
-    if info.is("master_sync_in_progress") {
+    // A replica that its primary refuses keeps asking, and gets nothing.
+    if info.is("master_sync_in_progress") && !info.has("kvcore_master_link_error") {
         let fields = ["master_sync_read_bytes", "master_sync_total_bytes"];
         jobs.push(job("Full synchronization", fields, bytes, " received".into()));
     }

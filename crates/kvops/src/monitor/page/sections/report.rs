@@ -30,13 +30,13 @@ impl<'a> Record<'a> {
     /// The key or script in a field, if the user may see it and has asked to.
     pub(super) fn name(self, field: &str, shown: Shown) -> Option<String> {
         let name = self.0.field(field).filter(|name| shown == Shown::WithKeys && **name != Value::Nil)?;
-        Some(format::text(&name.text()))
+        Some(format::name(name.bytes()))
     }
 
     /// The same as a cell.
     pub(super) fn name_cell(self, field: &str, shown: Shown) -> Markup {
         html! { td.name { @match (self.name(field, shown), shown) {
-            (Some(name), _) => code.key title=(name) { (name) },
+            (Some(name), _) => code.key { (name) },
             (None, Shown::WithKeys) => span.muted { "not permitted" },
             (None, Shown::WithoutKeys) => span.muted { "hidden" },
         } } }
@@ -45,8 +45,16 @@ impl<'a> Record<'a> {
     pub(super) fn findings(self, shown: Shown) -> Vec<Finding> {
         let finding = |record: Record<'_>| {
             let level = if record.text("level") == "warning" { Level::Warning } else { Level::Notice };
+            let subject = html! {
+                @if let Some(name) = record.name("subject", shown) {
+                    " " code.key { (name) }
+                } @else if record.0.field("subject").is_some_and(|subject| *subject != Value::Nil) {
+                    " " (shown.hint("its name"))
+                }
+            };
             Finding::new(level, record.text("title"), record.text("evidence"))
-                .with_remedy(record.text("remedy"), record.name("subject", shown))
+                .with_remedy(record.text("remedy"))
+                .into_cause(subject)
         };
         self.records("findings").into_iter().map(finding).collect()
     }
