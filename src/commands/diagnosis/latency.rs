@@ -6,7 +6,6 @@ use crate::core::Core;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::diagnosis::timeline::{INTERVAL_MS, Interval, SPAN_MS};
 use crate::core::diagnosis::top_keys::TopKeys;
-use crate::core::shared::PerCore;
 use crate::observe::latency::LatencyMonitor;
 use kvconfig::values::{AppendFsync, MergeShards};
 use kvshard::command::Command;
@@ -77,7 +76,7 @@ pub(super) fn evidence(core: &Core, top_keys: Vec<[TopKeys; 2]>) -> Evidence {
     Evidence {
         now: view.now(),
         intervals: timeline.intervals().cloned().collect(),
-        scripts: cores.iter().filter_map(PerCore::script).map(|script| (view.steady() - script.began_ms, script)).collect(),
+        scripts: cores.iter().filter_map(|core| core.script().map(|script| (view.steady() - script.began_ms, script))).collect(),
         hot_keys: hot_keys.collect(),
         load_percents: cores.iter().map(|core| core.load_percent.load(Relaxed)).collect(),
         merged_after: timeline.last_spanning().filter(|_| has_merged),
