@@ -201,6 +201,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     };
     let ran = run_cores(&node, backend, entrances, orders, PeersThread { messages: to_peers, sentinel: own, bus }, cpus, started);
     embedded.into_iter().for_each(Embedded::end);
+    node.audit.report_dropped(crate::observe::clock::SteadyMs::MAX);
     ran?;
     for (path, what) in files.into_iter().flatten() {
         log::notice(&format!("Removing the {what} file."));
@@ -367,6 +368,7 @@ pub(crate) fn new_node(
         access: AccessControl::new(users),
         tls: Default::default(),
         process: Process::new(process::random_hex(40)),
+        audit: Default::default(),
         diagnostics: Default::default(),
         long_scripts: Default::default(),
         per_core: (0..cores).map(|_| PerCore::default()).collect(),

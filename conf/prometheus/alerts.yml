@@ -34,6 +34,21 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses writes with {{ $labels.err }}."
 
+      - alert: KvcoreLoginsRefused
+        expr: increase(redis_errors_total{err="WRONGPASS"}[5m]) > 10
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps getting wrong passwords."
+
+      - alert: KvcoreAuditLinesDropped
+        expr: increase(kvcore_audit_dropped_lines_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The log of {{ $labels.instance }} lacks audit lines, as there were too many."
+
       - alert: KvcoreMemoryNearLimit
         expr: |-
           redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9

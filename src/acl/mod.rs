@@ -24,7 +24,7 @@ pub(crate) use databases::Selected;
 pub(crate) use log::{Context, Entry, Log, Reason};
 pub(crate) use proofs::{Challenge, Prover};
 pub(crate) use selector::{Access, Denied, Keys, Selector};
-pub(crate) use user::{User, is_same};
+pub(crate) use user::{User, UserId, is_same};
 pub(crate) use users::{Unknown, Users};
 
 #[cfg(test)]

@@ -18,11 +18,19 @@ pub(super) type Hash = [u8; 32];
 /// The beginning of the rule that lists a user's roles.
 const ROLE_RULE: &[u8] = b"role=";
 
+/// Distinguishes a user from a deleted one of the same name. It stays the same when the user is modified, and is never used again.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) struct UserId(pub u64);
+
+impl UserId {
+    /// Of clients that have yet to log in, and of the node's own.
+    pub(crate) const NOBODY: UserId = UserId(0);
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct User {
     pub name: Box<[u8]>,
-    /// Distinguishes this user from a deleted one of the same name. Stays the same when the user is modified.
-    pub id: u64,
+    pub id: UserId,
     pub is_enabled: bool,
     /// Any password is accepted.
     pub needs_no_password: bool,
@@ -42,7 +50,7 @@ pub(crate) struct User {
 
 impl User {
     /// A user that can do nothing, and cannot log in.
-    pub(super) fn new(name: &[u8], id: u64, selector: Selector) -> User {
+    pub(super) fn new(name: &[u8], id: UserId, selector: Selector) -> User {
         User {
             name: name.into(),
             id,
@@ -62,7 +70,12 @@ impl User {
     pub(crate) fn unlimited() -> &'static Arc<User> {
         static UNLIMITED: LazyLock<Arc<User>> = LazyLock::new(|| {
             let none = Selector::new(&Commands::new(&[]), true);
-            Arc::new(User { is_enabled: true, is_free: true, reads_all_keys: true, ..User::new(b"default", 0, none) })
+            Arc::new(User {
+                is_enabled: true,
+                is_free: true,
+                reads_all_keys: true,
+                ..User::new(b"default", UserId::NOBODY, none)
+            })
         });
         &UNLIMITED
     }
@@ -72,7 +85,7 @@ impl User {
         static PEER: LazyLock<Arc<User>> = LazyLock::new(|| {
             Arc::new(User {
                 selectors: Vec::new(),
-                ..User::new(b"(cluster)", u64::MAX, Selector::new(&Commands::new(&[]), false))
+                ..User::new(b"(cluster)", UserId(u64::MAX), Selector::new(&Commands::new(&[]), false))
             })
         });
         &PEER
@@ -116,6 +129,11 @@ impl User {
     pub(crate) fn has_command(&self, commands: &Commands, name: &str) -> bool {
         let is_allowed = |command| self.all_selectors().any(|selector| selector.commands.has(command));
         self.is_free || commands.find(name.as_bytes()).is_some_and(is_allowed)
+    }
+
+    /// Whether reports may name other users to this one.
+    pub(crate) fn sees_other_users(&self, commands: &Commands) -> bool {
+        self.has_command(commands, "acl|users")
     }
 
     /// Whether the command with this number may use every key of database 0 that has the prefix.

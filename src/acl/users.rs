@@ -4,7 +4,7 @@ use super::commands::Commands;
 use super::role::{AclRole, Roles};
 use super::rules::{RuleError, has_spaces, join_selectors};
 use super::selector::Selector;
-use super::user::User;
+use super::user::{User, UserId};
 use kvconfig::plain_text;
 use kvshard::error::until_nul;
 use kvshard::{Change, Error, Version};
@@ -27,6 +27,7 @@ pub(crate) enum Unknown {
 pub(crate) struct Users {
     commands: Arc<Commands>,
     by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
+    by_id: RedBlackTreeMapSync<UserId, Arc<User>>,
     roles: Roles,
     /// The id of the next new user.
     next_id: u64,
@@ -52,6 +53,7 @@ impl Users {
         let mut users = Users {
             commands,
             by_name: Default::default(),
+            by_id: Default::default(),
             roles: Roles::default(),
             next_id: 1,
             unknown,
@@ -97,6 +99,15 @@ impl Users {
         self.by_name.get(name)
     }
 
+    pub(crate) fn by_id(&self, id: UserId) -> Option<&Arc<User>> {
+        self.by_id.get(&id)
+    }
+
+    /// False for a user that is newer than this set.
+    pub(crate) fn has_deleted(&self, id: UserId) -> bool {
+        id.0 < self.next_id && self.by_id(id).is_none()
+    }
+
     /// The current version of `user`. `None` if it was deleted, even if a new user has the same name.
     pub(crate) fn same(&self, user: &User) -> Option<&Arc<User>> {
         self.get(&user.name).filter(|found| found.id == user.id).or(user.is_peer().then(User::peer))
@@ -134,7 +145,7 @@ impl Users {
     }
 
     fn new_user(&self, name: &[u8], all_channels: bool) -> User {
-        User::new(name, self.next_id, Selector::new(&self.commands, all_channels))
+        User::new(name, UserId(self.next_id), Selector::new(&self.commands, all_channels))
     }
 
     fn apply(&self, user: &mut User, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
@@ -151,13 +162,22 @@ impl Users {
 
     fn put(&mut self, mut user: User) {
         user.settle(&self.commands, self.databases);
-        self.next_id = self.next_id.max(user.id + 1);
-        self.by_name.insert_mut(user.name.clone(), Arc::new(user));
+        self.next_id = self.next_id.max(user.id.0 + 1);
+        self.take_out(&user.name);
+        let user = Arc::new(user);
+        self.by_id.insert_mut(user.id, user.clone());
+        self.by_name.insert_mut(user.name.clone(), user);
+    }
+
+    fn take_out(&mut self, name: &[u8]) -> bool {
+        let Some(id) = self.get(name).map(|user| user.id) else { return false };
+        self.by_id.remove_mut(&id);
+        self.by_name.remove_mut(name)
     }
 
     /// False: there is no such user.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        name != DEFAULT && self.by_name.remove_mut(name)
+        name != DEFAULT && self.take_out(name)
     }
 
     pub(crate) fn role(&self, name: &[u8]) -> Option<&Arc<AclRole>> {
@@ -276,7 +296,7 @@ impl Users {
     /// ACL LOAD: builds the replacement users from the text of an ACL file. Before [`Change::AclLoadKeepsClients`], all but
     /// the default user count as new users, even if the name existed before. `Err` describes the invalid lines.
     pub(crate) fn loaded(&self, text: &[u8], file: &str, all_channels: bool, version: Version) -> Result<Users, String> {
-        let mut users = Users { by_name: Default::default(), roles: Roles::default(), ..self.clone() };
+        let mut users = Users { by_name: Default::default(), by_id: Default::default(), roles: Roles::default(), ..self.clone() };
         let mut errors = String::new();
         let text = plain_text(text);
         let mut lines: Vec<_> = text.split(|&byte| byte == b'\n').map(<[u8]>::trim_ascii).enumerate().collect();

@@ -5,6 +5,7 @@
 use super::help::{container, write_help, wrong_form};
 use crate::acl::{Commands, Entry, Selector, Users};
 use crate::core::Core;
+use crate::core::audit::scope::{ROUTINE, ROUTINE_IF_READING};
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
 use crate::observe::log;
@@ -155,6 +156,7 @@ pub(crate) static GETUSER: NodeCommand = Command {
         args: &[USERNAME],
         history: &[("6.2.0", "Patterns of channels."), ("7.0.0", "Selectors; keys and channels are shown as rules.")],
         names_users: true,
+        acl: ROUTINE,
         ..SPEC
     },
     run: get_user,
@@ -226,6 +228,7 @@ pub(crate) static DIGEST: NodeCommand = Command {
         complexity: OF_ALL_USERS,
         arity: 2,
         flags: ADMIN,
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, r| {
@@ -242,6 +245,7 @@ pub(crate) static LIST: NodeCommand = Command {
         complexity: OF_ALL_USERS,
         arity: 2,
         flags: ADMIN,
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, r| {
@@ -259,6 +263,7 @@ pub(crate) static USERS: NodeCommand = Command {
         complexity: OF_ALL_USERS,
         arity: 2,
         flags: ADMIN,
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, r| {
@@ -324,6 +329,7 @@ pub(crate) static LOG: NodeCommand = Command {
         )
         .flags(ArgFlags::OPTIONAL)],
         history: &[("7.2.0", "Entries have ids and times.")],
+        acl: ROUTINE_IF_READING,
         ..SPEC
     },
     run: show_log,
@@ -378,6 +384,7 @@ pub(crate) static DRYRUN: NodeCommand = Command {
             Arg::new("command", ArgKind::String),
             Arg::new("arg", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE)),
         ],
+        acl: ROUTINE,
         ..SPEC
     },
     run: dry_run,

@@ -1,6 +1,7 @@
 //! The subcommands of ACL that show and change roles, as in Valkey 9.2.
 
 use super::acl::{ADMIN, RULES, allows_all_channels, show_selectors, tell_cores};
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, NodeCommand};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::{Error, Group, Reply, Route, Spec};
@@ -55,7 +56,14 @@ static DELROLE: NodeCommand = Command {
 };
 
 static GETROLE: NodeCommand = Command {
-    spec: Spec { name: "acl|getrole", summary: "Shows a role's rules and users.", arity: 3, args: &[ROLENAME], ..SPEC },
+    spec: Spec {
+        name: "acl|getrole",
+        summary: "Shows a role's rules and users.",
+        arity: 3,
+        args: &[ROLENAME],
+        acl: ROUTINE,
+        ..SPEC
+    },
     run: get_role,
 };
 
@@ -80,6 +88,7 @@ static ROLES: NodeCommand = Command {
         summary: "Lists the names of all roles.",
         complexity: "O(N) in the number of roles",
         arity: 2,
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, r| {

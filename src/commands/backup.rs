@@ -3,6 +3,7 @@
 //! The subcommands that change anything are answered by the [coordinator](crate::coordinator), which owns the files.
 
 use super::help::{container, write_help};
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::exchange::Asker;
 use crate::exchange::backup::BackupOrder;
@@ -17,7 +18,7 @@ pub(crate) static COMMANDS: &[&NodeCommand] = &[&BACKUP, &START, &SEAL, &ABORT, 
 const SPEC: Spec = Spec { group: Group::Server, since: "8.10.0", arity: 2, route: Route::Node, ..Spec::DEFAULT };
 const CHANGING: Spec =
     Spec { flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::NO_ASYNC_LOADING).with(Flags::NO_MULTI), ..SPEC };
-const READING: Spec = Spec { flags: Flags::ADMIN.with(Flags::STALE), ..SPEC };
+const READING: Spec = Spec { flags: Flags::ADMIN.with(Flags::STALE), acl: ROUTINE, ..SPEC };
 
 static BACKUP: NodeCommand = Command {
     spec: Spec {

@@ -6,6 +6,7 @@
 use super::help::{container, write_help, wrong_form};
 use super::slot_moves;
 use crate::core::Core;
+use crate::core::audit::scope::{ROUTINE, ROUTINE_IF_READING};
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
 use crate::exchange::ConnectionId;
@@ -157,8 +158,15 @@ const fn view(name: &'static str, summary: &'static str, run: NodeHandler) -> No
 }
 
 /// Base spec of a subcommand that reports on another node.
-const ABOUT_NODE: Spec =
-    Spec { arity: 3, flags: Flags::ADMIN.with(Flags::STALE), tips: VARYING, args: NODE, revisions: WHILE_LOADING, ..SPEC };
+const ABOUT_NODE: Spec = Spec {
+    arity: 3,
+    flags: Flags::ADMIN.with(Flags::STALE),
+    acl: ROUTINE,
+    tips: VARYING,
+    args: NODE,
+    revisions: WHILE_LOADING,
+    ..SPEC
+};
 
 fn question(c: &mut Call<'_>, request: ClusterHandler) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
@@ -515,6 +523,7 @@ static MIGRATION: NodeCommand = Command {
                 Arg::new("status", ArgKind::OneOf(TASK)).token("STATUS"),
             ]),
         )],
+        acl: ROUTINE_IF_READING,
         ..SPEC
     },
     run: |c, _| tell(c, Cluster::migration),
@@ -528,6 +537,7 @@ static GETSLOTMIGRATIONS: NodeCommand = Command {
         complexity: "O(N) where N is the number of migrations",
         arity: 2,
         flags: CHANGING,
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, _| tell(c, Cluster::slot_migrations),
@@ -556,6 +566,7 @@ static SYNCSLOTS: NodeCommand = Command {
         arity: -2,
         flags: CHANGING,
         tips: VARYING,
+        acl: ROUTINE,
         ..SPEC
     },
     run: sync_slots,

@@ -2,6 +2,7 @@
 
 use super::help::{container, write_help};
 use super::slowlog;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::observe::slowlog::Reason;
 use kvshard::command::{Arg, ArgKind, Command};
@@ -47,6 +48,7 @@ static GET: NodeCommand = Command {
         arity: 4,
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
         args: &[Arg::new("count", ArgKind::Integer), TYPE],
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, _| {
@@ -62,6 +64,7 @@ static LEN: NodeCommand = Command {
         arity: 3,
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
         args: &[TYPE],
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, _| Ok(slowlog::len_of(reason(c.args, 2)?)),

@@ -6,6 +6,7 @@
 
 use super::help::{container, write_help};
 use crate::core::Core;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::shared::{Node, log_level};
 use crate::observe::{crash, log};
@@ -53,6 +54,7 @@ pub(crate) static CONFIG_GET: NodeCommand = Command {
         ],
         history: &[("7.0.0", "Several patterns in one call.")],
         route: Route::Node,
+        acl: ROUTINE,
         ..Spec::DEFAULT
     },
     run: get,

@@ -2,6 +2,7 @@
 
 use super::client::settings::name_from;
 use crate::acl::{Context, Entry, Reason};
+use crate::core::audit::{self, RefusedLogin};
 use crate::core::client::{ReplyMode, Special};
 use crate::core::client_line::line;
 use crate::core::command::{Action, Call, NodeCommand};
@@ -15,6 +16,9 @@ const FLAGS: Flags =
     Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE).with(Flags::FAST).with(Flags::NO_AUTH).with(Flags::ALLOW_BUSY);
 
 const WRONG_PASSWORD: Error = Error::Text("WRONGPASS invalid username-password pair or user is disabled.");
+const NO_PASSWORD_SET: Error = Error::Text(
+    "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
+);
 
 pub(crate) static PING: NodeCommand = Command {
     spec: Spec {
@@ -164,9 +168,10 @@ pub(crate) static AUTH: NodeCommand = Command {
 
 fn auth(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     match c.args.len() {
-        2 if c.core.view.users().default_user().needs_no_password => Err(Error::Text(
-            "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?",
-        )),
+        2 if c.core.view.users().default_user().needs_no_password => {
+            audit::refused_login(&c.core.view, &c.core.connections[c.connection], RefusedLogin::NoPasswordSet(c.command));
+            Err(NO_PASSWORD_SET)
+        }
         2 => authenticate(c, b"default", c.args.at(1)),
         3 => authenticate(c, c.args.at(1), c.args.at(2)),
         _ => Err(Error::Syntax),
@@ -177,11 +182,13 @@ fn auth(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
 
 /// Logs the client in as the user `name`.
 fn authenticate(c: &mut Call<'_>, name: &[u8], password: &[u8]) -> Result<(), Error> {
-    let user = c.core.view.users().get(name).filter(|user| user.admits(password)).cloned();
-    if let Some(user) = user {
-        c.client().log_in(&user);
+    let named = c.core.view.users().get(name);
+    let connection = &mut c.core.connections[c.connection];
+    if let Some(user) = named.filter(|user| user.admits(password)) {
+        connection.log_in(&mut c.core.counters, user);
         return Ok(());
     }
+    audit::refused_login(&c.core.view, connection, RefusedLogin::Password(c.command, named.map(|user| &**user)));
     let steady = c.core.view.steady();
     let (now, version) = (c.core.view.now(), c.core.view.config().redis_version);
     let entry =
@@ -323,10 +330,9 @@ fn reset(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }
     c.core.set_monitor(index, false);
     c.core.subscribers.unsubscribe_all(&c.core.view, &mut c.core.connections, index);
-    let users = c.core.view.users().clone();
     c.core.caches.end_tracking(c.core.view.node(), &mut c.core.connections, index);
+    c.core.connections[index].log_out(&mut c.core.counters, c.core.view.users());
     let client = c.client();
-    client.log_out(&users);
     client.session.db = 0;
     client.session.resp3 = false;
     client.name = None;

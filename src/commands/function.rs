@@ -2,6 +2,7 @@
 
 use super::help;
 use super::script::{FLUSH_MODE, KEYS, NUMKEYS, READS, REST, RUNS, check_key_count};
+use crate::core::audit::scope::DESTRUCTIVE;
 use crate::core::command::{Action, Call, NodeCommand, ScriptCommand};
 use crate::core::scripts::{KEYS_AT, NO_FUNCTION, Program, ScriptCall, Scripts};
 use crate::core::shared::Node;
@@ -361,6 +362,7 @@ pub(crate) static FUNCTION_KILL: NodeCommand = Command {
         arity: 2,
         flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+        acl: SPEC.acl.with(DESTRUCTIVE),
         ..SPEC
     },
     run: |c, r| {

@@ -3,6 +3,7 @@
 
 use super::help::{container, write_help};
 use crate::core::Core;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::hot_keys::{Heaviest, HotKeys, HotKeysOptions, Sums};
 use crate::observe::cpu::CpuTime;
@@ -202,6 +203,7 @@ static GET: NodeCommand = Command {
         complexity: "O(N) with N keys that are remembered",
         arity: 2,
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
+        acl: ROUTINE,
         ..SPEC
     },
     run: get,

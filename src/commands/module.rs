@@ -1,6 +1,7 @@
 //! MODULE: lists the built-in ones. No other can be loaded, as modules are built for redis-server's own data structures.
 
 use super::help::{check_protected, container, write_help};
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::observe::log;
 use kvconfig::modules;
@@ -33,6 +34,7 @@ pub(crate) static MODULE_LIST: NodeCommand = Command {
         arity: 2,
         flags: Flags::ADMIN.with(Flags::NOSCRIPT),
         tips: &["nondeterministic_output_order"],
+        acl: ROUTINE,
         ..SPEC
     },
     run: |_, r| {

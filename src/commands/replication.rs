@@ -2,6 +2,7 @@
 //! and waiting for replicas (WAIT, WAITAOF).
 
 use crate::core::Core;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::ConnectionId;
@@ -39,6 +40,7 @@ pub(crate) static REPLCONF: NodeCommand = Command {
             .with(Flags::ALLOW_BUSY)
             .with(Flags::SYSTEM),
         route: Route::Node,
+        acl: ROUTINE,
         ..Spec::DEFAULT
     },
     run: replconf,

@@ -3,6 +3,7 @@
 //! These handlers only identify the script; `dispatch::script` runs it.
 
 use super::{function, help};
+use crate::core::audit::scope::DESTRUCTIVE;
 use crate::core::command::{Action, Call, NodeCommand, ScriptCommand};
 use crate::core::scripts::{KEYS_AT, NO_SCRIPT, Program, Script, ScriptCall, Scripts};
 use crate::core::shared::Node;
@@ -207,6 +208,7 @@ pub(crate) static SCRIPT_FLUSH: NodeCommand = Command {
         args: &[FLUSH_MODE.since("6.2.0")],
         history: &[("6.2.0", "Modes `ASYNC` and `SYNC`.")],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
+        acl: SPEC.acl.with(DESTRUCTIVE),
         ..SPEC
     },
     run: |c, r| {
@@ -227,6 +229,7 @@ pub(crate) static SCRIPT_KILL: NodeCommand = Command {
         arity: 2,
         flags: Flags::NOSCRIPT.with(Flags::ALLOW_BUSY),
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
+        acl: SPEC.acl.with(DESTRUCTIVE),
         ..SPEC
     },
     run: |c, r| {

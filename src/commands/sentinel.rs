@@ -5,6 +5,7 @@
 
 use super::help::{container, write_help};
 use super::{pubsub, replication};
+use crate::core::audit::scope::{ROUTINE, ROUTINE_IF_READING};
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, NodeCommand, NodeHandler};
 use crate::exchange::peers::ToPeers;
@@ -104,6 +105,15 @@ const fn subcommand(name: &'static str, since: &'static str, arity: i16, summary
     Command { spec: Spec { name, since, arity, summary, flags, is_secret: Some(is_password), ..SPEC }, run }
 }
 
+/// A subcommand that only reports, or that Sentinels send each other.
+const fn routine(name: &'static str, since: &'static str, arity: i16, summary: &'static str, run: NodeHandler) -> NodeCommand {
+    Command { spec: Spec { acl: ROUTINE, ..subcommand(name, since, arity, summary, run).spec }, run }
+}
+
+const fn routine_if_reading(command: &NodeCommand) -> NodeCommand {
+    Command { spec: Spec { acl: ROUTINE_IF_READING, ..command.spec }, run: command.run }
+}
+
 /// SENTINEL SET and SENTINEL CONFIG SET have passwords among their arguments.
 fn is_password(args: Args<'_>, index: usize) -> bool {
     index > 0 && ["auth-pass", "sentinel-pass"].iter().any(|name| args.is(index - 1, name))
@@ -112,13 +122,13 @@ fn is_password(args: Args<'_>, index: usize) -> bool {
 // ---- showing ----
 
 static MASTERS: NodeCommand =
-    subcommand("sentinel|masters", "2.8.4", 2, "Shows all monitored primaries.", |c, _| ask(c, Sentinel::masters));
+    routine("sentinel|masters", "2.8.4", 2, "Shows all monitored primaries.", |c, _| ask(c, Sentinel::masters));
 
 static MASTER: NodeCommand =
-    subcommand("sentinel|master", "2.8.4", 3, "Shows a monitored primary.", |c, _| ask(c, Sentinel::master));
+    routine("sentinel|master", "2.8.4", 3, "Shows a monitored primary.", |c, _| ask(c, Sentinel::master));
 
 static REPLICAS: NodeCommand =
-    subcommand("sentinel|replicas", "5.0.0", 3, "Shows the replicas of a primary.", |c, _| ask(c, Sentinel::replicas));
+    routine("sentinel|replicas", "5.0.0", 3, "Shows the replicas of a primary.", |c, _| ask(c, Sentinel::replicas));
 
 static SLAVES: NodeCommand = Command {
     spec: Spec {
@@ -128,45 +138,40 @@ static SLAVES: NodeCommand = Command {
         arity: 3,
         flags: Flags::ADMIN.with(ONLY_HERE),
         deprecated: Some(("5.0.0", "`SENTINEL REPLICAS`")),
+        acl: ROUTINE,
         ..SPEC
     },
     run: |c, _| ask(c, Sentinel::replicas),
 };
 
 static SENTINELS: NodeCommand =
-    subcommand("sentinel|sentinels", "2.8.4", 3, "Shows the other Sentinels that monitor a primary.", |c, _| {
+    routine("sentinel|sentinels", "2.8.4", 3, "Shows the other Sentinels that monitor a primary.", |c, _| {
         ask(c, Sentinel::sentinels)
     });
 
 static GET_MASTER_ADDR_BY_NAME: NodeCommand =
-    subcommand("sentinel|get-master-addr-by-name", "2.8.4", 3, "Tells where a primary listens.", |c, _| {
+    routine("sentinel|get-master-addr-by-name", "2.8.4", 3, "Tells where a primary listens.", |c, _| {
         ask(c, Sentinel::primary_address)
     });
 
-static MYID: NodeCommand =
-    subcommand("sentinel|myid", "6.2.0", 2, "Tells this Sentinel's run id.", |c, _| ask(c, Sentinel::my_id));
+static MYID: NodeCommand = routine("sentinel|myid", "6.2.0", 2, "Tells this Sentinel's run id.", |c, _| ask(c, Sentinel::my_id));
 
-static CKQUORUM: NodeCommand = subcommand(
-    "sentinel|ckquorum",
-    "2.8.4",
-    3,
-    "Checks whether enough Sentinels can be reached to replace a primary.",
-    |c, _| ask(c, Sentinel::check_quorum),
-);
+static CKQUORUM: NodeCommand =
+    routine("sentinel|ckquorum", "2.8.4", 3, "Checks whether enough Sentinels can be reached to replace a primary.", |c, _| {
+        ask(c, Sentinel::check_quorum)
+    });
 
 static INFO_CACHE: NodeCommand =
-    subcommand("sentinel|info-cache", "3.2.0", -3, "Shows the last INFO of primaries and their replicas.", |c, _| {
+    routine("sentinel|info-cache", "3.2.0", -3, "Shows the last INFO of primaries and their replicas.", |c, _| {
         ask(c, Sentinel::info_cache)
     });
 
 static PENDING_SCRIPTS: NodeCommand =
-    subcommand("sentinel|pending-scripts", "2.8.4", 2, "Shows scripts that run or wait.", |c, _| {
-        ask(c, Sentinel::pending_scripts)
-    });
+    routine("sentinel|pending-scripts", "2.8.4", 2, "Shows scripts that run or wait.", |c, _| ask(c, Sentinel::pending_scripts));
 
 // ---- other Sentinels ----
 
-static IS_MASTER_DOWN_BY_ADDR: NodeCommand = subcommand(
+static IS_MASTER_DOWN_BY_ADDR: NodeCommand = routine(
     "sentinel|is-master-down-by-addr",
     "2.8.4",
     6,
@@ -208,10 +213,13 @@ static FLUSHCONFIG: NodeCommand =
 static SET: NodeCommand =
     subcommand("sentinel|set", "2.8.4", -5, "Changes directives of a primary.", |c, _| ask(c, Sentinel::set));
 
-static CONFIG: NodeCommand =
-    subcommand("sentinel|config", "6.2.0", -3, "Shows or changes directives that concern all primaries.", |c, _| {
-        ask(c, Sentinel::config)
-    });
+static CONFIG: NodeCommand = routine_if_reading(&subcommand(
+    "sentinel|config",
+    "6.2.0",
+    -3,
+    "Shows or changes directives that concern all primaries.",
+    |c, _| ask(c, Sentinel::config),
+));
 
 static DEBUG: NodeCommand =
     subcommand("sentinel|debug", "7.0.0", -2, "Shows or changes periods and limits.", |c, _| ask(c, Sentinel::debug));

@@ -5,6 +5,7 @@
 
 use super::help::{container, write_help, wrong_form};
 use crate::core::Core;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::observe::slowlog::{Reason, SlowEntry};
 use kvshard::command::{Arg, ArgFlags, ArgKind, Command};
@@ -44,6 +45,7 @@ pub(crate) static SLOWLOG_GET: NodeCommand = Command {
         args: &[Arg::new("count", ArgKind::Integer).flags(ArgFlags::OPTIONAL)],
         history: &[("4.0.0", "An entry tells the client's address and name.")],
         route: Route::Node,
+        acl: ROUTINE,
         ..Spec::DEFAULT
     },
     run: get,
@@ -121,6 +123,7 @@ pub(crate) static SLOWLOG_LEN: NodeCommand = Command {
         flags: FLAGS,
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
         route: Route::Node,
+        acl: ROUTINE,
         ..Spec::DEFAULT
     },
     run: |_, _| Ok(len_of(Reason::Slow)),

@@ -2,12 +2,13 @@
 //!
 //! Knows nothing of sockets and bytes. Most clients have no transaction, subscriptions or wait, so these are boxed.
 
+use super::audit::Record;
 use super::fieldsets::Fieldsets;
 use super::pubsub::Subscriptions;
 use super::reorder::ReplyPlace;
 use super::session::Session;
 use super::tracking::Tracking;
-use crate::acl::{Denied, User, Users};
+use crate::acl::{Denied, User, UserId, Users};
 use crate::core::registry::Registered;
 use crate::observe::clock::SteadyMs;
 use kvconfig::Config;
@@ -52,6 +53,8 @@ pub(crate) struct Client {
     /// Other clients redirect their invalidation messages to this one (REDIRECT).
     pub hears_for_others: bool,
     pub last_command: Option<&'static Registered>,
+    /// The audit line of its last command, if another thread is to answer that.
+    pub awaited_audit: Option<Box<Record>>,
     /// The commands that it has begun or queued.
     pub command_count: u64,
     /// Replica details that the client has announced with REPLCONF. `None`: it has announced none.
@@ -189,6 +192,7 @@ impl Client {
             tracking: None,
             hears_for_others: false,
             last_command: None,
+            awaited_audit: None,
             command_count: 0,
             about: None,
             fieldsets: None,
@@ -232,20 +236,21 @@ impl Client {
     }
 
     /// Switches to the default user, as on connect or RESET. The client has to authenticate if that user has a password.
-    pub(crate) fn log_out(&mut self, users: &Users) {
+    pub(super) fn log_out(&mut self, users: &Users) {
         self.is_authenticated = users.default_user().admits_strangers();
-        self.become_user(users.default_user());
-        self.special.set(Special::UNAUTHENTICATED, !self.is_authenticated);
+        self.become_user(users.default_user(), self.is_authenticated);
     }
 
-    pub(crate) fn log_in(&mut self, user: &Arc<User>) {
+    pub(super) fn log_in(&mut self, user: &Arc<User>) {
         self.is_authenticated = true;
-        self.become_user(user);
-        self.special.set(Special::UNAUTHENTICATED, false);
+        self.become_user(user, true);
     }
 
-    fn become_user(&mut self, user: &Arc<User>) {
+    fn become_user(&mut self, user: &Arc<User>, is_admitted: bool) {
         self.user = user.clone();
+        self.special.set(Special::UNAUTHENTICATED, !is_admitted);
+        self.session.user = if is_admitted { user.id } else { UserId::NOBODY };
+        self.session.is_restricted = !user.is_free();
         self.session.reads_all_keys = user.reads_all_keys();
         self.special.set(Special::RESTRICTED, !user.is_free());
     }
@@ -255,8 +260,7 @@ impl Client {
     pub(super) fn follow_users(&mut self, users: &Users) -> bool {
         let Some(user) = users.same(&self.user) else { return false };
         let before = std::mem::replace(&mut self.user, user.clone());
-        self.become_user(user);
-        self.special.set(Special::UNAUTHENTICATED, !self.is_authenticated && !users.default_user().admits_strangers());
+        self.become_user(user, self.is_authenticated || users.default_user().admits_strangers());
         let may_stay = |subscriptions: &Subscriptions| subscriptions.all(|name, is_pattern| user.may_hear(name, is_pattern));
         let keeps_all = || Arc::ptr_eq(user, &before) || user.keeps_channels_of(&before);
         self.subscriptions.as_deref().is_none_or(|subscriptions| keeps_all() || may_stay(subscriptions))

@@ -4,6 +4,7 @@
 //! dispatcher. Work for several cores is a [`Gather`]: a job run on each, and a `finish` that joins the results into the reply.
 
 use super::Core;
+use super::audit::Record;
 use super::client::Client;
 use super::connection::Connection;
 use super::registry::Registered;
@@ -172,6 +173,8 @@ pub(crate) struct Gather {
     pub may_overlap: bool,
     /// Threads that are stuck are not asked, and their parts are missing. Only for [`Gather::up_to_date`].
     pub skips_stuck: bool,
+    /// The command's audit line, which is written when the reply is complete. The dispatcher sets it.
+    pub audit: Option<Box<Record>>,
 }
 
 /// Writes the reply, or returns the next gathering to run.
@@ -266,6 +269,7 @@ impl Gather {
             is_deferred: false,
             may_overlap: false,
             skips_stuck: false,
+            audit: None,
             job,
             finish,
         }

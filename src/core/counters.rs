@@ -1,6 +1,8 @@
 //! One core's counters: plain numbers, added up over the cores when somebody asks.
 
 use super::connection::GroupKind;
+use super::usage::{Ledger, Totals, UsageByUser};
+use crate::acl::{UserId, Users};
 use hashbrown::HashMap;
 use kvshard::Outcome;
 
@@ -33,8 +35,11 @@ pub(crate) struct Counters {
     pub exclusive_nanos: u64,
     /// Time asleep while commands were under way on other cores.
     pub stalled_nanos: u64,
-    /// Time that is counted twice in `commands`: that of the commands within scripts and transactions.
+    /// The time of all commands, also of those that were rolled back.
+    spent_nanos: u64,
+    /// Time that is counted twice in `commands` and `spent_nanos`: that of the commands within scripts and transactions.
     pub nested_nanos: u64,
+    pub users: Ledger,
     pub mesh: MeshCounters,
     pub slow: SlowCalls,
     /// By the registry's index of a command.
@@ -192,8 +197,44 @@ impl Counters {
     }
 
     /// The time of all commands. That within a script or a transaction counts once.
+    #[inline]
     pub(crate) fn commands_nanos(&self) -> u64 {
-        self.commands.iter().map(|command| command.nanos).sum::<u64>().saturating_sub(self.nested_nanos)
+        self.spent_nanos.saturating_sub(self.nested_nanos)
+    }
+
+    /// The commands, time and errors that are counted from now on are those of `user`.
+    #[inline(always)]
+    pub(crate) fn charge(&mut self, user: UserId) {
+        if self.users.charged() != user {
+            self.settle_users(user);
+        }
+    }
+
+    /// Counts for no user what `count` counts.
+    pub(crate) fn uncharged<T>(&mut self, count: impl FnOnce(&mut Counters) -> T) -> T {
+        let user = self.users.charged();
+        self.charge(UserId::NOBODY);
+        let result = count(self);
+        self.charge(user);
+        result
+    }
+
+    #[inline(never)]
+    fn settle_users(&mut self, next: UserId) {
+        let totals = Totals { commands: self.commands_processed, nanos: self.commands_nanos(), errors: self.error_replies };
+        self.users.settle(totals, next);
+    }
+
+    /// What each user has used since the start, or since CONFIG RESETSTAT.
+    pub(crate) fn usage_by_user(&mut self) -> UsageByUser {
+        self.settle_users(self.users.charged());
+        self.users.sums()
+    }
+
+    /// What each user has used since the last call.
+    pub(super) fn end_period_of_users(&mut self, users: &Users) -> UsageByUser {
+        self.settle_users(self.users.charged());
+        self.users.end_period(users)
     }
 
     /// A call of EXEC. Its time follows with [`Counters::transaction_took`].
@@ -224,6 +265,7 @@ impl Counters {
     /// Adds time and an ending to a call that has already been counted.
     #[inline(always)]
     pub(crate) fn took(&mut self, command: usize, nanos: u64, ending: Ending) {
+        self.spent_nanos += nanos;
         let counters = &mut self.commands[command];
         counters.nanos += nanos;
         counters.failed += u64::from(ending == Ending::Failed);
@@ -269,6 +311,7 @@ impl Counters {
 
     /// A shard has run its share of a call that is counted elsewhere.
     pub(crate) fn took_part(&mut self, command: usize, nanos: u64) {
+        self.spent_nanos += nanos;
         self.commands[command].nanos += nanos;
     }
 
@@ -290,7 +333,7 @@ impl Counters {
         }
     }
 
-    /// A copy without what is counted per command.
+    /// A copy without what is counted per command or per user.
     pub(crate) fn totals(&self) -> Counters {
         Counters {
             connections_received: self.connections_received,
@@ -313,7 +356,9 @@ impl Counters {
             participants: self.participants,
             exclusive_nanos: self.exclusive_nanos,
             stalled_nanos: self.stalled_nanos,
+            spent_nanos: self.spent_nanos,
             nested_nanos: self.nested_nanos,
+            users: Ledger::default(),
             mesh: self.mesh,
             slow: self.slow,
             commands: Vec::new(),
@@ -371,7 +416,7 @@ impl Counters {
 }
 
 /// The first word of an error reply; `ERR` if that is its only word, or too long for a code.
-fn error_code(reply: &[u8]) -> &[u8] {
+pub(super) fn error_code(reply: &[u8]) -> &[u8] {
     let text = reply.strip_prefix(b"-").unwrap_or(reply);
     text.iter().take(ERROR_CODE_BYTES_MAX + 1).position(|&b| b == b' ').map_or(b"ERR", |end| &text[..end])
 }

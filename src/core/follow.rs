@@ -76,6 +76,10 @@ impl Core {
     /// channel. If `caller` is among them, it stays open for its pending reply and the result is true.
     pub(crate) fn follow_users(&mut self, caller: Option<ClientId>) -> bool {
         let users = self.view.node().access.users();
+        if users.iter().len() < self.view.users().iter().len() {
+            // The timeline needs the deleted users' names.
+            self.update_timeline();
+        }
         let clients = self.connections.iter_mut().filter(|(_, connection)| !connection.client.special.has(Special::LOADER));
         let outdated = clients.filter_map(|(index, connection)| (!connection.client.follow_users(&users)).then_some(index));
         let outdated: Vec<ConnectionId> = outdated.collect();

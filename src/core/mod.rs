@@ -4,6 +4,7 @@
 //! ring, on other cores' state, or on how a command was routed here.
 
 pub(crate) mod affinity;
+pub(crate) mod audit;
 pub(crate) mod channels;
 pub(crate) mod client;
 pub(crate) mod client_budget;
@@ -24,6 +25,7 @@ pub(crate) mod layout;
 pub(crate) mod link;
 pub(crate) mod loans;
 pub(crate) mod log;
+mod login;
 mod output;
 pub(crate) mod pubsub;
 pub(crate) mod registry;
@@ -49,6 +51,7 @@ pub(crate) mod timing;
 #[cfg(test)]
 pub(crate) mod trace;
 pub(crate) mod tracking;
+pub(crate) mod usage;
 pub(crate) mod view;
 
 use crate::exchange::coordinator::ToCore;
@@ -152,6 +155,7 @@ impl Core {
         published.log_syncs.store(u64::from(self.journal.log.is_syncing()), Ordering::Relaxed);
         if self.view.id() == ShardId::FIRST {
             self.view.node().diagnostics.peak_memory.note(memory::used(), self.view.now());
+            self.view.node().audit.report_dropped(self.view.steady());
         }
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Registered {
     pub is_plain: bool,
     /// It may give a key elements for which clients can wait.
     pub may_fill: bool,
+    /// It can get an [audit line](super::audit).
+    pub is_audited: bool,
     pub subcommands: Vec<&'static Registered>,
     /// For a command that needs a fieldset: the form that has one. It shares the command's statistics and permissions.
     pub bound: Option<&'static Registered>,
@@ -115,6 +117,7 @@ impl Registry {
                     plan: plan(spec),
                     is_plain,
                     may_fill,
+                    is_audited: super::audit::scope::is_audited(spec),
                     subcommands,
                     bound,
                 }))
@@ -270,6 +273,11 @@ impl Registered {
         self.subcommands.iter().copied().find(|sub| sub.spec.name.as_bytes()[start..].eq_ignore_ascii_case(word))
     }
 
+    /// Its name as people write it.
+    pub(crate) fn shown(&self) -> String {
+        shown(self.spec.name)
+    }
+
     /// The name of its container, or its own if it has none.
     pub(crate) fn container(&self) -> &'static str {
         self.spec.name.split('|').next().unwrap_or(self.spec.name)
@@ -294,6 +302,11 @@ impl Registered {
     pub(crate) fn flags(&self) -> Flags {
         self.spec.flags
     }
+}
+
+/// A command's name as people write it.
+pub(crate) fn shown(command: &str) -> String {
+    command.replace('|', " ").to_uppercase()
 }
 
 fn needs_only_its_keys(spec: &Spec) -> bool {

@@ -3,13 +3,13 @@
 //! A command may run later and on another core than where it was read, and its connection may be gone by then. Whoever runs the command
 //! therefore takes the database, the protocol and the like from here and never from the connection.
 
+use crate::acl::UserId;
 use kvcluster::client_address::{Family, Reach};
 use kvconfig::structures::OutputLimits;
 use kvshard::exec::ShardCommand;
 use kvshard::keyspace::ClientId;
 use kvshard::keyspace::links::KnownLinks;
 use kvshard::{Args, Request, ShardId};
-use std::num::NonZeroU64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
@@ -22,8 +22,10 @@ pub(crate) struct Session {
     /// CLIENT IMPORT-SOURCE, CLUSTER SYNCSLOTS: the client replays another node's effects. With `import-mode` it sees expired
     /// keys.
     pub imports: bool,
-    /// For a script that is sent to its shard: the id of the client's user plus one, unless that may do everything.
-    pub restricted_user: Option<NonZeroU64>,
+    /// [`UserId::NOBODY`] until the client has logged in.
+    pub user: UserId,
+    /// That user may not do everything.
+    pub is_restricted: bool,
     /// The client's user may read every key.
     pub reads_all_keys: bool,
     pub known_links: KnownLinks,
@@ -49,7 +51,8 @@ impl Session {
         resp3: false,
         no_touch: false,
         imports: false,
-        restricted_user: None,
+        user: UserId::NOBODY,
+        is_restricted: false,
         reads_all_keys: true,
         known_links: KnownLinks::All,
         caches: None,

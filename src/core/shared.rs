@@ -42,6 +42,7 @@ pub(crate) struct Node {
     pub registry: Registry,
     pub configuration: Configuration,
     pub access: AccessControl,
+    pub audit: Arc<super::audit::Audit>,
     pub process: Process,
     pub diagnostics: Diagnostics,
     /// Cores with a script that has used up its time slice.

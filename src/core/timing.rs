@@ -6,6 +6,7 @@ use super::counters::Counters;
 use super::diagnosis::census::RollingCensus;
 use super::diagnosis::sampler::{SLOW_NANOS, Sampler};
 use super::diagnosis::timeline::Counts;
+use super::diagnosis::top_users::TopUsers;
 use super::hot_keys::HotKeys;
 use super::registry::Registered;
 use super::shared::Node;
@@ -35,6 +36,8 @@ pub(crate) struct Profiler {
     pub latency: LatencyMonitor,
     /// Per second: commands, bytes received, bytes sent, turns, and their nanoseconds.
     pub rates: Rates<5>,
+    /// The bytes that this core has freed by eviction, since the start.
+    pub evicted_bytes: u64,
     pub sampler: Sampler,
     pub census: RollingCensus,
 }
@@ -50,6 +53,7 @@ impl Profiler {
             slot_uses: Default::default(),
             latency: LatencyMonitor::default(),
             rates: Rates::new(now),
+            evicted_bytes: 0,
             sampler: Sampler::new(now),
             census: RollingCensus::default(),
         }
@@ -215,11 +219,14 @@ impl Core {
         let totals = Counts {
             commands: self.counters.commands_processed,
             evicted_keys: self.store.evicted_keys(),
+            evicted_bytes: self.profiler.evicted_bytes,
             syncs: log.sync_times.count,
             sync_ms: log.sync_times.total_ms,
             tier_reads: tier.reads,
             tier_read_nanos: tier.read_nanos,
         };
+        let users = self.view.users();
+        self.profiler.sampler.note_users(TopUsers::of(&self.counters.end_period_of_users(users), users));
         let steady = SteadyMs::now();
         self.profiler.sampler.end_period(steady, totals, log.take_longest_wait_ms(steady), &mut node.diagnostics.timeline());
         if is_first && node.persistence.rdb().running.is_some() {

@@ -132,11 +132,20 @@ pub(crate) fn wants(level: Level) -> bool {
 }
 
 pub(crate) fn write(level: Level, message: &str) {
+    write_if(wants(level), level, message);
+}
+
+/// A notice that is written at any `loglevel`.
+pub(crate) fn audit(message: &str) {
+    write_if(true, Level::Notice, message);
+}
+
+fn write_if(is_wanted: bool, level: Level, message: &str) {
     #[cfg(test)]
     if super::clock::simulated::is_on() {
         return super::story::note(|| format!("log: {message}"));
     }
-    if wants(level) {
+    if is_wanted {
         let role = ROLE.load(Ordering::Relaxed);
         let formats = *FORMATS.lock().unwrap_or_else(PoisonError::into_inner);
         append(&formats.line(std::process::id(), role.into(), SystemTime::now(), level, message));

@@ -567,8 +567,8 @@ impl<K: Kernel> Runtime<K> {
         let owed =
             obligations.tenure().filter(|tenure| !core.journal.is_under_lease(&core.view, &mut core.store, obligations, *tenure));
         core.connections[index].note_sending(core.view.steady());
-        let Connection { link, generation, .. } = &mut core.connections[index];
-        link.output.count_sent(bytes.len() as u64);
+        let Connection { link, generation, client, .. } = &mut core.connections[index];
+        core.counters.users.of(client.session.user).bytes_out += link.output.count_sent(bytes.len() as u64);
         core.counters.net_output_bytes += bytes.len() as u64;
         core.counters.writes_processed += 1;
         if let Some(tls) = &mut link.tls {
@@ -591,7 +591,7 @@ impl<K: Kernel> Runtime<K> {
     /// Sends a connection's queued output as far as its socket takes it at once. The ring then waits with the next few bytes.
     fn send_queued(&mut self, index: ConnectionId) {
         let core = &mut self.engine.host.core;
-        let Connection { link, generation, .. } = &mut core.connections[index];
+        let Connection { link, generation, client, .. } = &mut core.connections[index];
         let before = link.output.queued_bytes();
         while link.output.released_from_queue() > 0 && !link.output.is_sending() {
             let pieces: Vec<_> = link.output.queued_slices().take(PIECES_MAX).collect();
@@ -611,7 +611,7 @@ impl<K: Kernel> Runtime<K> {
             }
         }
         let sent = (before - link.output.queued_bytes()) as u64;
-        link.output.count_sent(sent);
+        core.counters.users.of(client.session.user).bytes_out += link.output.count_sent(sent);
         if link.output.buffered().is_empty() {
             core.spare_output.give_back(link.output.take_buffer());
         }

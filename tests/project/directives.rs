@@ -99,6 +99,8 @@ const SHOWN: &[(&[&str], &str, &str)] = &[
     (&["shutdown-timeout"], "tests/availability/waiting.rs", "the_end_waits_for_replicas_as_in_redis"),
     (&["shutdown-on-sigint", "shutdown-on-sigterm"], SAVING, "ends_are_redis_s_ends"),
     (&["hz", "loglevel"], SERVICE, "values_are_seen_in_replies"),
+    (&["audit-log"], "tests/commands/audit.rs", "switching_the_lines_off_and_on_is_audited"),
+    (&["audit-log-max-lines"], "tests/commands/audit.rs", "floods_are_counted_and_hide_no_flush"),
     (&["syslog-enabled", "syslog-ident", "syslog-facility"], PROCESS, "the_system_s_log_has_the_lines_too"),
     (&["unixsocketgroup"], LATER, "the_socket_belongs_to_its_group"),
     (&["log-format", "log-timestamp-format"], LATER, "the_log_has_the_formats_of_valkey"),

@@ -243,6 +243,33 @@ fn labels_stay_text_and_their_number_is_bounded() {
 }
 
 #[test]
+fn users_have_metrics_and_a_row_on_the_page() {
+    let node = Scraped::node("user few on >x +info\n", &[]);
+    let mut client = node.server.client();
+    for name in [r#""<b>é\"\\:,""#, r#""\xff""#] {
+        ok(&mut client, &format!("ACL SETUSER {name} on >x ~* +@all"));
+        ok(&mut client, &format!("AUTH {name} x"));
+        ok(&mut client, "SET key value");
+    }
+    assert!(client.run("LPUSH key element").is_error());
+    let scrape = node.scrape();
+    let of = |user, metric: &str| scrape.one(&format!("kvcore_user_{metric}"), &[("user", user)]);
+    let metrics = ["commands_total", "errors_total", "clients", "logins_total"];
+    assert_eq!(metrics.map(|metric| of("%FF", metric)), [3.0, 1.0, 1.0, 1.0]);
+    assert_eq!(metrics.map(|metric| of("<b>é\"\\:,", metric)), [3.0, 0.0, 0.0, 1.0]);
+    assert!(
+        ["cpu_seconds_total", "net_input_bytes_total", "net_output_bytes_total"].iter().all(|metric| of("%FF", metric) > 0.0)
+    );
+    assert_eq!(scrape.one("kvcore_audit_lines_total", &[]), 2.0);
+    assert_eq!(Scrape::with(node.port, "few:x").all("kvcore_user_clients", &[]), [1.0]);
+
+    let page = get(node.port, "/", "").unwrap();
+    assert!(page.contains("<h2>Users</h2>") && page.contains(">&lt;b&gt;é&quot;\\:,<"), "{page}");
+    let page = get(node.port, "/", "few:x").unwrap();
+    assert!(page.contains("needs the permission ACL USERS") && !page.contains("&lt;b&gt;"), "{page}");
+}
+
+#[test]
 fn the_manual_s_user_sees_all_and_refused_commands_cost_only_their_metrics() {
     let page = read("docs/monitoring.md");
     let users: Vec<_> = page.lines().filter(|line| line.starts_with("user monitor ")).collect();

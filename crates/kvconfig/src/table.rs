@@ -102,6 +102,8 @@ directives! {
     slowlog_entry_max_argc: u32 = 32, "slowlog-entry-max-argc", number(2, I32_MAX).own();
     slowlog_entry_max_string_len: u64 = 128, "slowlog-entry-max-string-len", number(1, I64_MAX).own();
     hide_user_data_from_log: bool = false, "hide-user-data-from-log", value().own();
+    audit_log: AuditLog = AuditLog::Yes, "audit-log", value().own();
+    audit_log_max_lines: u32 = 1000, "audit-log-max-lines", number(10, 1_000_000).own();
     log_format: LogFormat = LogFormat::Legacy, "log-format", value().own();
     log_timestamp_format: TimestampFormat = TimestampFormat::Legacy, "log-timestamp-format", value().own();
     // From Valkey 8.1.

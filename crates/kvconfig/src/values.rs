@@ -266,6 +266,8 @@ choices! {
     NoFailover { Yes = "yes", No = "no", IfEmpty = "if-empty" }
     /// Whether Valkey reads files of versions that it does not know.
     VersionCheck { Strict = "strict", Relaxed = "relaxed" }
+    /// Which commands get an audit line.
+    AuditLog { No = "no", Yes = "yes", All = "all" }
     /// The form of Valkey's log lines.
     LogFormat { Legacy = "legacy", Logfmt = "logfmt", Json = "json" }
     /// The form of the times in Valkey's log.

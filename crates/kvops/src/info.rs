@@ -1,6 +1,11 @@
 //! Names with values, as INFO, CLUSTER INFO, CLIENT LIST and replies that stand for maps give them.
 
 use crate::client::Value;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use std::borrow::Cow;
+
+/// The bytes of a user's name that [`encode_name`] encodes.
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'@').remove(b'/');
 
 /// Sorted by name. A name can repeat: INFO shows different error codes alike if they are not UTF-8.
 #[derive(Default)]
@@ -85,6 +90,12 @@ impl<'a> Fields<'a> {
         self.numbered(prefix).into_iter().map(|(number, parts)| (number, Fields::of_list(parts)))
     }
 
+    /// The lines of INFO's section `userstats`, each with its user's name. A name that is not UTF-8 stays encoded.
+    pub(crate) fn users(&self) -> impl Iterator<Item = (Cow<'a, str>, Fields<'a>)> {
+        let decoded = |name: &'a str| percent_decode_str(name).decode_utf8().unwrap_or(name.into());
+        self.prefixed("userstat_").map(move |(name, parts)| (decoded(name), Fields::of_list(parts)))
+    }
+
     fn find(&self, name: &str) -> Option<&'a str> {
         self.beginning_at(name).first().filter(|(found, _)| *found == name).map(|(_, value)| *value)
     }
@@ -92,6 +103,11 @@ impl<'a> Fields<'a> {
     fn beginning_at(&self, name: &str) -> &[(&'a str, &'a str)] {
         &self.0[self.0.partition_point(|(other, _)| *other < name)..]
     }
+}
+
+/// A user's name as INFO and the log show it: percent-encoded, so that it cannot end a field or a line.
+pub fn encode_name(name: &[u8]) -> String {
+    percent_encode(name, ENCODED).to_string()
 }
 
 /// A number, or a status as 1 or 0.

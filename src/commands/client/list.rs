@@ -3,6 +3,7 @@
 use super::filter::{self, Filter, Subject};
 use super::{ADMIN, OWN, SPEC};
 use crate::core::Core;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::client_line::line;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::connection::Connection;
@@ -120,6 +121,7 @@ pub(crate) static LIST: NodeCommand = Command {
             ("7.4.0", "Field `watch`."),
             ("9.0.0", "The filters of `CLIENT KILL`, and `NOT-` before each."),
         ],
+        acl: SPEC.acl.with(ROUTINE),
         ..SPEC
     },
     run: list,

@@ -2,6 +2,7 @@
 
 use super::{ADMIN, OWN, SPEC};
 use crate::commands::sentinel;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::client::ReplyMode;
 use crate::core::command::{Action, Call, NodeCommand};
 use crate::exchange::peers::ToPeers;
@@ -152,6 +153,7 @@ pub(crate) static NO_EVICT: NodeCommand = Command {
         arity: 3,
         flags: ADMIN,
         args: &[Arg::new("enabled", ArgKind::OneOf(ON_OFF))],
+        acl: SPEC.acl.with(ROUTINE),
         ..SPEC
     },
     run: no_evict,

@@ -200,6 +200,7 @@ fn tracking(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     let gather = Gather {
         may_overlap: false,
         skips_stuck: false,
+        audit: None,
         on: On::AllCores,
         needs: Needs::Nothing,
         outlives_client: false,

@@ -1,11 +1,13 @@
 //! LATENCY REPORT, and the findings for LATENCY DOCTOR: gathers the evidence from all cores.
 
 use super::finding::{Audience, Subject, percent};
-use super::latency_causes::{Evidence, HotKey, shown, subject_of};
+use super::latency_causes::{Evidence, HotKey, subject_of};
 use crate::core::Core;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::diagnosis::timeline::{INTERVAL_MS, Interval, SPAN_MS};
 use crate::core::diagnosis::top_keys::TopKeys;
+use crate::core::registry::shown;
 use crate::observe::latency::LatencyMonitor;
 use kvconfig::values::{AppendFsync, MergeShards};
 use kvshard::command::Command;
@@ -25,6 +27,7 @@ pub(crate) static LATENCY_REPORT: NodeCommand = Command {
         flags: Flags::ADMIN.with(Flags::NOSCRIPT).with(Flags::LOADING).with(Flags::STALE).with(Flags::SKIP_SLOWLOG),
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
         route: Route::Node,
+        acl: ROUTINE,
         ..Spec::DEFAULT
     },
     run: report,

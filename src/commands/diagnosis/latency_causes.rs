@@ -1,12 +1,13 @@
 //! The rules that name a cause of latency: pure functions of the evidence. docs/diagnosis.md lists their thresholds.
 
 use super::finding::{Finding, Level, Subject, percent};
-use crate::core::diagnosis::timeline::{Activity, CallKind, INTERVAL_MS, Interval, SlowCall};
+use crate::core::diagnosis::timeline::{Activity, CallKind, Counts, INTERVAL_MS, Interval, SlowCall};
+use crate::core::registry::shown;
 use kvshard::keyspace::census::ShortName;
 
 /// For so long a single event stays a finding. Rates are those of the shorter span.
-const EVENTS_MS: i64 = 300_000;
-const RATES_MS: i64 = 60_000;
+pub(super) const EVENTS_MS: i64 = 300_000;
+pub(super) const RATES_MS: i64 = 60_000;
 /// Slow commands are a finding if one takes this long, or those of an interval do together.
 const CALL_NANOS: u64 = 200_000_000;
 const CALLS_NANOS: u64 = 2_000_000_000;
@@ -59,7 +60,7 @@ impl Evidence {
     pub(super) fn findings(&self) -> Vec<Finding> {
         let slow = [CallKind::Script, CallKind::Other, CallKind::Trivial].map(|kind| self.slow_calls(kind));
         let others = [self.slow_log(), self.slow_tier(), self.heavy_eviction(), self.spanning_commands(), self.hot_key()];
-        let mut findings: Vec<_> = slow.into_iter().chain(others).flatten().collect();
+        let mut findings: Vec<_> = slow.into_iter().chain(others).chain([self.evicting_user(), self.surge()]).flatten().collect();
         findings.sort_by_key(|finding| finding.level);
         findings
     }
@@ -123,8 +124,7 @@ impl Evidence {
     pub(super) fn heavy_eviction(&self) -> Option<Finding> {
         let counts = self.sum(RATES_MS).counts;
         let evicted = counts.evicted_keys;
-        let is_heavy = evicted >= EVICTED_MIN && evicted * 100 >= EVICTED_PERCENT * self.keys.min(counts.commands);
-        is_heavy.then(|| Finding {
+        self.is_eviction_heavy(counts).then(|| Finding {
             level: Level::Warning,
             title: "Keys are evicted heavily",
             evidence: format!("{evicted} keys were evicted in the last minute, and {} are left.", self.keys),
@@ -133,8 +133,17 @@ impl Evidence {
         })
     }
 
+    /// `counts`: those of a minute.
+    pub(super) fn is_eviction_heavy(&self, counts: Counts) -> bool {
+        counts.evicted_keys >= EVICTED_MIN && counts.evicted_keys * 100 >= EVICTED_PERCENT * self.keys.min(counts.commands)
+    }
+
+    pub(super) fn has_busy_core(&self) -> bool {
+        self.load_percents.iter().any(|load| *load >= BUSY_PERCENT)
+    }
+
     fn spanning_commands(&self) -> Option<Finding> {
-        let is_busy = self.load_percents.iter().any(|load| *load >= BUSY_PERCENT);
+        let is_busy = self.has_busy_core();
         let recent = self.sum(RATES_MS);
         let evidence = if let Some(command) = self.merged_after {
             let matters =
@@ -191,23 +200,17 @@ pub(super) fn subject_of(call: &SlowCall) -> Option<Subject> {
     call.subject.map(if call.kind == CallKind::Script { Subject::Script } else { Subject::Key })
 }
 
-/// A command's name as people write it.
-pub(super) fn shown(command: &str) -> String {
-    command.replace('|', " ").to_uppercase()
-}
-
 fn slow_mean_ms(total_ms: u64, transfers: u64) -> Option<u64> {
     total_ms.checked_div(transfers).filter(|mean_ms| transfers >= TRANSFERS_MIN && *mean_ms >= TRANSFER_MS)
 }
 
-fn duration(ms: u64) -> String {
+pub(super) fn duration(ms: u64) -> String {
     if ms < 1000 { format!("{ms} ms") } else { format!("{:.1} s", ms as f64 / 1000.0) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::diagnosis::timeline::Counts;
 
     /// A node of two cores and a million keys, which has run a million commands.
     fn evidence(change: impl FnOnce(&mut Activity)) -> Evidence {

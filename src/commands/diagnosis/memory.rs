@@ -56,8 +56,10 @@ fn diagnose(c: &mut Call<'_>, turns: usize, write: fn(Evidence, &[Finding], &Aud
     };
     let answer = Gather::all(job, move |core, _, parts, r| {
         let evidence = evidence(core, &parts);
-        let eviction = latency::evidence(core, Vec::new()).heavy_eviction();
-        let findings: Vec<_> = eviction.into_iter().chain(evidence.findings()).collect();
+        let hour = latency::evidence(core, Vec::new());
+        let eviction = [hour.heavy_eviction(), hour.evicting_user()];
+        let mut findings: Vec<_> = eviction.into_iter().flatten().chain(evidence.findings()).collect();
+        findings.sort_by_key(|finding| finding.level);
         write(evidence, &findings, &audience, r);
         Ok(())
     });

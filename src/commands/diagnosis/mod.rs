@@ -8,3 +8,4 @@ pub(super) mod latency;
 mod latency_causes;
 pub(super) mod memory;
 mod memory_causes;
+mod user_causes;

@@ -128,6 +128,8 @@ fn stats_of_kvcore(f: &Figures, text: &mut String) {
         "kvcore_compression_cpu_milliseconds" => f.stats.compression_nanos / 1_000_000,
         "kvcore_started_empty" => u8::from(f.node.replication.started_empty.load(Ordering::Acquire)),
     );
+    let (audit_lines, audit_dropped) = f.node.audit.counts();
+    lines!(text, "kvcore_audit_lines" => audit_lines, "kvcore_audit_dropped_lines" => audit_dropped,);
     if let Some(duration_ms) = f.node.replication.facts().upstream.as_ref().and_then(|upstream| upstream.last_sync_ms) {
         lines!(text, "kvcore_master_last_sync_ms" => duration_ms,);
     }

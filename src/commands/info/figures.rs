@@ -1,5 +1,7 @@
 //! The figures behind INFO: what one core knows, and the sum over all of them.
 
+use super::users::{self, Listed, UserFigures};
+use crate::acl::UserId;
 use crate::core::Core;
 use crate::core::client::Special;
 use crate::core::connection::Stall;
@@ -10,7 +12,7 @@ use crate::core::shared::Node;
 use crate::observe::clock::SteadyMs;
 use crate::observe::cpu::CpuTime;
 use crate::observe::memory;
-use hashbrown::HashSet;
+use hashbrown::{HashMap, HashSet};
 use kvconfig::Config;
 use kvheap::budget::Balances;
 use kvshard::ShardId;
@@ -25,6 +27,7 @@ const ACTIVE_MS: i64 = 512;
 pub(crate) struct ExtraFigures {
     pub per_command: bool,
     pub channels: bool,
+    pub users: Option<Listed>,
 }
 
 /// One core's figures at one moment.
@@ -42,6 +45,7 @@ pub(crate) struct CoreFigures {
     pub hot_keys_nanos: u64,
     pub cpu: CpuTime,
     pub sync_times: SyncTimes,
+    pub users: HashMap<UserId, UserFigures>,
     channels: Vec<Box<[u8]>>,
     shard_channels: Vec<Box<[u8]>>,
     patterns: Vec<Box<[u8]>>,
@@ -70,6 +74,7 @@ impl CoreFigures {
     pub(crate) fn take(core: &mut Core, wanted: ExtraFigures) -> Self {
         let mut keyspace = core.store.keyspace_facts();
         keyspace.stats.add(&core.store.scratch().stats);
+        let users = wanted.users.map(|listed| users::of_core(core, listed)).unwrap_or_default();
         let names = |shard| if wanted.channels { core.subscribers.pubsub().channels(shard, None) } else { Vec::new() };
         CoreFigures {
             id: core.view.id(),
@@ -82,6 +87,7 @@ impl CoreFigures {
             hot_keys_nanos: core.profiler.hot_keys().map_or(0, |keys| keys.counting_nanos),
             cpu: CpuTime::of(libc::RUSAGE_THREAD),
             sync_times: core.journal.log.sync_times,
+            users,
             channels: names(false),
             shard_channels: names(true),
             patterns: core.subscribers.pubsub().patterns().map(Box::from).collect(),
@@ -165,6 +171,8 @@ pub(crate) struct Figures {
     pub memory_peak: u64,
     /// Empty unless its section is asked for.
     pub key_sizes: KeySizes,
+    /// `None` unless its section is asked for.
+    pub listed_users: Option<Listed>,
 }
 
 impl Figures {
@@ -210,6 +218,7 @@ impl Figures {
             memory,
             memory_peak,
             key_sizes: KeySizes::default(),
+            listed_users: None,
             cores,
         }
     }

@@ -10,6 +10,7 @@ mod key_sizes;
 mod modules;
 mod node;
 mod tiering;
+mod users;
 
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use figures::{CoreFigures, ExtraFigures, Figures};
@@ -79,6 +80,7 @@ static SECTIONS: &[Section] = &[
     section("keysizes", Shown::ByName, key_sizes::write),
     section("search", Shown::WithAll, modules::search),
     section("tiering", Shown::WithAll, tiering::write),
+    section("userstats", Shown::WithAll, users::write),
     section("cores", Shown::WithAll, activity::cores),
 ];
 
@@ -88,6 +90,7 @@ static SENTINEL_SECTIONS: &[Section] = &[
     section("stats", Shown::ByDefault, activity::stats),
     section("cpu", Shown::ByDefault, node::cpu),
     section("sentinel", Shown::ByDefault, node::sentinel),
+    section("userstats", Shown::ByName, users::write),
 ];
 
 /// The sections that the arguments name: `default`, `all`, `everything` or names, in any case. Unknown names are ignored.
@@ -117,7 +120,8 @@ fn info(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     };
     let chosen = chosen(sections, c.args.from(1), c.core.view.config().redis_version);
     let has = |name| chosen.iter().any(|section| section.name == name);
-    let wanted = ExtraFigures { per_command: has("commandstats") || has("latencystats"), channels: has("stats") };
+    let users = has("userstats").then(|| users::Listed::for_call(c));
+    let wanted = ExtraFigures { per_command: has("commandstats") || has("latencystats"), channels: has("stats"), users };
     Ok(Action::Gather(match (has("keysizes"), c.in_exec) {
         (false, _) => written(chosen, wanted, KeySizes::default()),
         (true, false) => key_sizes::counted(c.core.view.node().cores, move |sizes| written(chosen, wanted, sizes)),
@@ -129,7 +133,7 @@ fn info(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 fn written(chosen: Vec<&'static Section>, wanted: ExtraFigures, key_sizes: KeySizes) -> Gather {
     let job = move |core: &mut crate::core::Core| CoreFigures::take(core, wanted);
     let gather = Gather::all(job, move |core, _, parts, reply| {
-        let figures = Figures { key_sizes, ..Figures::of(core, parts) };
+        let figures = Figures { key_sizes, listed_users: wanted.users, ..Figures::of(core, parts) };
         let mut text = String::with_capacity(8 << 10);
         for section in chosen {
             if !text.is_empty() {

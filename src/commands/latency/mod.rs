@@ -9,6 +9,7 @@ mod report;
 use super::diagnosis::latency::{self as diagnosis, LATENCY_REPORT};
 use super::help::{container, write_help};
 use crate::core::Core;
+use crate::core::audit::scope::ROUTINE;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::{BUCKETS, Counters};
 use crate::core::registry::Registered;
@@ -74,7 +75,7 @@ fn word(bytes: &[u8]) -> String {
 }
 
 pub(crate) static LATENCY_LATEST: NodeCommand = Command {
-    spec: Spec { name: "latency|latest", summary: "Shows the last sample of every event.", arity: 2, ..SPEC },
+    spec: Spec { name: "latency|latest", summary: "Shows the last sample of every event.", arity: 2, acl: ROUTINE, ..SPEC },
     run: latest,
 };
 
@@ -96,7 +97,14 @@ fn latest(_c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 pub(crate) static LATENCY_HISTORY: NodeCommand = Command {
-    spec: Spec { name: "latency|history", summary: "Lists the samples of an event.", arity: 3, args: EVENT, ..SPEC },
+    spec: Spec {
+        name: "latency|history",
+        summary: "Lists the samples of an event.",
+        arity: 3,
+        args: EVENT,
+        acl: ROUTINE,
+        ..SPEC
+    },
     run: history,
 };
 
@@ -115,7 +123,7 @@ fn history(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 pub(crate) static LATENCY_GRAPH: NodeCommand = Command {
-    spec: Spec { name: "latency|graph", summary: "Draws the samples of an event.", arity: 3, args: EVENT, ..SPEC },
+    spec: Spec { name: "latency|graph", summary: "Draws the samples of an event.", arity: 3, args: EVENT, acl: ROUTINE, ..SPEC },
     run: graph_command,
 };
 
@@ -165,7 +173,7 @@ fn reset(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 }
 
 pub(crate) static LATENCY_DOCTOR: NodeCommand = Command {
-    spec: Spec { name: "latency|doctor", summary: "Explains in words what took long.", arity: 2, ..SPEC },
+    spec: Spec { name: "latency|doctor", summary: "Explains in words what took long.", arity: 2, acl: ROUTINE, ..SPEC },
     run: doctor,
 };
 
@@ -181,6 +189,7 @@ pub(crate) static LATENCY_HISTOGRAM: NodeCommand = Command {
         complexity: "O(N) in the number of commands answered",
         arity: -2,
         args: &[Arg::new("command", ArgKind::String).flags(ArgFlags::OPTIONAL.with(ArgFlags::MULTIPLE))],
+        acl: ROUTINE,
         ..SPEC
     },
     run: histogram,

@@ -1,6 +1,7 @@
 //! The `search-*` directives, and FT.CONFIG, which has their names from before Redis 8.
 
 use crate::commands::config::set_pairs;
+use crate::core::audit::scope::ROUTINE_IF_READING;
 use crate::core::command::{Action, Call, NodeCommand};
 use kvconfig::Config;
 use kvsearch::Settings;
@@ -43,7 +44,7 @@ pub(crate) static FT_CONFIG: NodeCommand = Command {
         summary: "Reads or changes a setting of search.",
         arity: -3,
         flags: Flags::MODULE.with(Flags::ADMIN).with(Flags::NOSCRIPT),
-        acl: AclCategory::SEARCH,
+        acl: AclCategory::SEARCH.with(ROUTINE_IF_READING),
         route: Route::Node,
         deprecated: Some(("8.0.0", "`CONFIG GET` and `CONFIG SET`")),
         ..Spec::DEFAULT

@@ -4,6 +4,8 @@ use super::context::{Invocation, Scope};
 use super::start;
 use crate::acl::{Challenge, Prover, User, is_same};
 use crate::commands::slot_moves;
+use crate::core::audit::scope::ROUTINE;
+use crate::core::audit::{self, RefusedLogin};
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::exchange::peers::Question;
 use crate::exchange::search::{MOVING, PEER, PEER_WRITE, SearchQuestion};
@@ -33,7 +35,7 @@ pub(super) static READ: NodeCommand = Command {
         summary: "Runs this node's part of another node's search.",
         arity: -2,
         flags: FLAGS.with(Flags::READONLY),
-        acl: AclCategory::SEARCH,
+        acl: AclCategory::SEARCH.with(ROUTINE),
         route: Route::Node,
         ..Spec::DEFAULT
     },
@@ -92,10 +94,11 @@ fn admit(c: &mut Call<'_>, r: &mut Reply<'_>, own_id: NodeId) -> Result<Action, 
     }
     let challenge = Challenge { node_id: own_id.as_bytes(), secret };
     if !challenge.is_met(Prover::Caller, c.core.view.users(), c.args.get(3).unwrap_or_default()) {
+        audit::refused_login(&c.core.view, &c.core.connections[c.connection], RefusedLogin::Peer(c.command));
         return Err(UNKNOWN_PASSWORD);
     }
     r.bulk(&challenge.prove(Prover::Called, c.core.view.users(), &c.core.view.config().masterauth));
-    c.client().log_in(User::peer());
+    c.core.connections[c.connection].log_in(&mut c.core.counters, User::peer());
     node.clients.add_peer(&mut c.client().special);
     Ok(Action::Done)
 }

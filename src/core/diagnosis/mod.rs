@@ -7,3 +7,4 @@ pub(crate) mod census;
 pub(crate) mod sampler;
 pub(crate) mod timeline;
 pub(crate) mod top_keys;
+pub(crate) mod top_users;

@@ -5,6 +5,7 @@
 
 use super::timeline::{Activity, CallKind, Counts, SlowCall, Timeline};
 use super::top_keys::TopKeys;
+use super::top_users::TopUsers;
 use crate::core::counters::{BUCKETS, bucket};
 use crate::core::registry::{Plan, Registered};
 use crate::core::slot_use::SlotUse;
@@ -91,6 +92,11 @@ impl Sampler {
     pub(crate) fn note_spanning(&mut self, command: &'static Registered, requests: u64) {
         self.activity.spanning += requests;
         self.activity.last_spanning = Some(command.spec.name);
+    }
+
+    /// What the users have done in the period that is about to end.
+    pub(crate) fn note_users(&mut self, users: TopUsers) {
+        self.activity.users = users;
     }
 
     pub(crate) fn is_period_over(&self, now: SteadyMs) -> bool {

@@ -1,5 +1,6 @@
 //! The node's last hour, in intervals of ten seconds. All cores add to it, once a second.
 
+use super::top_users::TopUsers;
 use crate::core::counters::{BUCKETS, percentile};
 use kvheap::Account;
 use kvshard::keyspace::census::ShortName;
@@ -29,6 +30,7 @@ pub(crate) struct Interval {
 #[derive(Clone, Default)]
 pub(crate) struct Activity {
     pub counts: Counts,
+    pub users: TopUsers,
     /// The longest command that was sampled or slow.
     pub longest_nanos: u64,
     /// The slow commands: their number, their time, and the slowest.
@@ -51,6 +53,7 @@ pub(crate) struct Activity {
 pub(crate) struct Counts {
     pub commands: u64,
     pub evicted_keys: u64,
+    pub evicted_bytes: u64,
     pub syncs: u64,
     pub sync_ms: u64,
     pub tier_reads: u64,
@@ -131,6 +134,7 @@ impl Timeline {
 impl Activity {
     pub(crate) fn add(&mut self, other: &Activity) {
         self.counts = self.counts.combined(other.counts, u64::saturating_add);
+        self.users.add(&other.users);
         self.longest_nanos = self.longest_nanos.max(other.longest_nanos);
         self.slow_calls += other.slow_calls;
         self.slow_nanos += other.slow_nanos;
@@ -154,6 +158,7 @@ impl Counts {
         Counts {
             commands: combine(self.commands, other.commands),
             evicted_keys: combine(self.evicted_keys, other.evicted_keys),
+            evicted_bytes: combine(self.evicted_bytes, other.evicted_bytes),
             syncs: combine(self.syncs, other.syncs),
             sync_ms: combine(self.sync_ms, other.sync_ms),
             tier_reads: combine(self.tier_reads, other.tier_reads),

@@ -66,6 +66,8 @@ pub(crate) struct Output {
     soft_limit_since_ms: SteadyMs,
     /// Bytes sent since the connection began.
     sent: u64,
+    /// The first bytes of the connection's output that are counted for a user before they are sent; see [`Output::count_unsent`].
+    counted: u64,
 }
 
 /// A large amount of unread output, kept in pieces: a single buffer would be copied whenever it grows, and values are shared.
@@ -104,6 +106,7 @@ impl Output {
             is_flush_wanted: false,
             soft_limit_since_ms: SteadyMs::default(),
             sent: 0,
+            counted: 0,
         }
     }
 
@@ -444,9 +447,18 @@ impl Output {
         self.sending = 0;
     }
 
+    /// Returns how many of the bytes belong to the connection's present user.
     #[inline]
-    pub(crate) fn count_sent(&mut self, bytes: u64) {
+    pub(crate) fn count_sent(&mut self, bytes: u64) -> u64 {
         self.sent += bytes;
+        self.sent.saturating_sub(self.counted).min(bytes)
+    }
+
+    /// Call this when the user changes. Returns the bytes of the former user that have yet to be sent.
+    pub(crate) fn count_unsent(&mut self) -> u64 {
+        let before = self.counted.max(self.sent);
+        self.counted = before.max(self.sent + (self.sendable() + self.reorder.held_bytes()) as u64);
+        self.counted - before
     }
 
     pub(crate) fn total_sent(&self) -> u64 {

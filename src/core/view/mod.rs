@@ -8,7 +8,7 @@ use super::command;
 use super::settings::shard_settings;
 use super::shared::{Node, PerCore};
 use super::time::CoreTime;
-use crate::acl::Users;
+use crate::acl::{User, UserId, Users};
 use crate::exchange::durability::Undurable;
 use crate::exchange::slots::NewestSlots;
 use crate::observe::clock::SteadyMs;
@@ -149,6 +149,11 @@ impl CoreView {
     #[inline]
     pub(crate) fn users(&self) -> &Arc<Users> {
         &self.users
+    }
+
+    /// The user of a client of any core. That core may have heard of the user before this one.
+    pub(crate) fn user_by_id(&self, id: UserId) -> Option<Arc<User>> {
+        self.users.by_id(id).cloned().or_else(|| self.node().access.users().by_id(id).cloned())
     }
 
     /// Whether entries are being loaded into this core's databases: nothing expires and no keyspace event is published. This is a

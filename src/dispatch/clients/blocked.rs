@@ -5,6 +5,7 @@
 //! other nodes (WAIT), the peers executor takes the role of the shard.
 
 use crate::core::Core;
+use crate::core::audit::Answered;
 use crate::core::client::Blocked;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
@@ -244,6 +245,12 @@ impl BlockedClients {
         let Some(connection) = connections.get_mut(to.index).filter(|c| c.generation == to.generation) else { return };
         let blocked = self.end(to.index, connection).filter(|_| counters.counts_ended_waits);
         let command = connection.client.last_command;
+        counters.charge(connection.client.session.user);
+        if let Some(record) =
+            connection.client.awaited_audit.take().filter(|record| command.is_some_and(|last| record.is_about(last)))
+        {
+            record.write(&view.node().audit, view.config(), &Answered::of_reply(reply));
+        }
         connections.resume(to.index);
         if let Some(blocked) = blocked {
             counters.gave_up(blocked.command.index, reply);
@@ -354,6 +361,7 @@ impl BlockedClients {
                 return core.tell_peers(ToPeers::EndWait { claimed, answers: true });
             }
         }
+        core.counters.charge(connection.client.session.user);
         core.counters.replied(&reply);
         core.counters.gave_up(blocked.command.index, &reply);
         let is_logged = core.counters.counts_ended_waits && core.profiler.is_notable(0, reply.len());

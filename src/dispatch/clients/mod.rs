@@ -7,6 +7,7 @@ pub(crate) mod limits;
 
 use super::mesh::message::Event;
 use crate::acl;
+use crate::core::audit::{self, RefusedLogin};
 use crate::core::client::Special;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
@@ -53,9 +54,12 @@ pub(crate) fn adopt(view: &CoreView, connections: &mut Connections, counters: &m
     let Adopted { id, fd, peer, local, is_unix, is_direct, tls, is_surplus } = adopted;
     let mut connection = Connection::new(id, fd, connections.new_generation(), peer, local, is_unix, view.steady());
     connection.link.placement = Placement::new(is_direct);
-    connection.client.log_out(view.users());
+    connection.log_out(counters, view.users());
     let is_denied =
         view.config().protected_mode && view.users().default_user().needs_no_password && !connection.link.socket.is_local();
+    if is_denied {
+        audit::refused_login(view, &connection, RefusedLogin::ProtectedMode);
+    }
     let may_be_peer = is_surplus && view.slots().is_some();
     connection.client.special.set(Special::SURPLUS, may_be_peer);
     let refusal = (is_surplus && !may_be_peer).then_some(TOO_MANY_CLIENTS).or(is_denied.then_some(DENIED));
@@ -113,7 +117,7 @@ fn reject(connections: &mut Connections, index: ConnectionId, error: &str) {
 }
 
 /// A client's handshake is over: it is sent away, or logged in as the user that its certificate names.
-pub(crate) fn finish_handshake(view: &CoreView, connections: &mut Connections, index: ConnectionId) {
+pub(crate) fn finish_handshake(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) {
     let Some(tls) = &connections[index].link.tls else { return };
     if let Some(refusal) = tls.refusal {
         return reject(connections, index, refusal);
@@ -124,8 +128,9 @@ pub(crate) fn finish_handshake(view: &CoreView, connections: &mut Connections, i
     let config = view.config();
     let now = view.now();
     match (user, names.first()) {
-        (Some(user), _) => connection.client.log_in(&user),
+        (Some(user), _) => connection.log_in(counters, &user),
         (None, Some(name)) => {
+            audit::refused_login(view, connection, RefusedLogin::Certificate);
             let client = client_line::line(connection, view.steady(), 0, config.redis_version);
             let entry = acl::Entry::new(acl::Reason::Certificate, acl::Context::TopLevel, b"", name.as_bytes(), now, client);
             view.node().access.log().add(entry, config.acllog_max_len as usize);

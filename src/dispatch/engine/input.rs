@@ -3,7 +3,9 @@
 //! Commands for this core's shard run at once and write their replies straight into the connection's output; others are collected
 //! into a [round](crate::dispatch::mesh::round).
 
-use super::pipeline::{PIPELINE_MAX, Pipeline, Rest};
+use super::pipeline::{PIPELINE_MAX, ParsedCommand, Pipeline, Rest};
+use crate::acl::{Context, UserId};
+use crate::core::audit::Answered;
 use crate::core::client::Special;
 use crate::core::client_budget;
 use crate::core::connection::{Connection, Stall};
@@ -249,7 +251,13 @@ impl Engine {
         turn_ends: u64,
     ) -> Option<usize> {
         let mut started = 0;
+        let mut is_open = true;
+        // The connection's user, and the first of the commands that count for it.
+        let mut user = self.host.core.connections[index].client.session.user;
+        let mut own_from = 0;
         while let Some(&parsed) = pipeline.commands.get(started) {
+            let first = started;
+            self.host.core.counters.charge(user);
             let run = if owner.is_none() { self.start_run(index, pipeline, started, input, turn_ends) } else { 0 };
             started += run;
             if self.host.core.connections[index].link.has_tail() {
@@ -268,18 +276,36 @@ impl Engine {
             }
             self.settle();
             self.post_if_worthwhile();
-            let output = &self.host.core.connections.get(index)?.link.output;
-            if output.new_bytes() > TURN_OUTPUT_MAX || self.host.core.view.time.last_stamp() > turn_ends {
+            let Some(Connection { link, client, .. }) = self.host.core.connections.get(index) else {
+                is_open = false;
+                break;
+            };
+            let new_bytes = link.output.new_bytes();
+            if client.session.user != user {
+                let former = std::mem::replace(&mut user, client.session.user);
+                self.end_input_of(former, &pipeline.commands[own_from..first]);
+                own_from = first;
+            }
+            if new_bytes > TURN_OUTPUT_MAX || self.host.core.view.time.last_stamp() > turn_ends {
                 self.end_client_turn(index);
             }
             let connection = &self.host.core.connections[index];
-            if connection.link.closing.has_begun() {
-                return None;
-            } else if connection.stall != Stall::None {
+            is_open = !connection.link.closing.has_begun();
+            if !is_open || connection.stall != Stall::None {
                 break;
             }
         }
-        Some(started)
+        self.end_input_of(user, &pipeline.commands[own_from..started]);
+        is_open.then_some(started)
+    }
+
+    /// Counts the bytes of consecutive commands for their user, and the growth of the data.
+    #[inline(always)]
+    fn end_input_of(&mut self, user: UserId, commands: &[ParsedCommand]) {
+        self.host.end_charging();
+        if let [first, ..] = commands {
+            self.host.core.counters.users.of(user).bytes_in += (commands[commands.len() - 1].end - first.start) as u64;
+        }
     }
 
     /// Stalls a client that has used its share of time or output until the next turn, so that other clients get to run.
@@ -455,7 +481,7 @@ impl Engine {
             Verdict::Soon => Err(WaitsFor::Retry),
         };
         match &refusal {
-            Ok(error) => self.refuse(index, Some(command), error),
+            Ok(error) => self.refuse_at_gate(index, (command, args), error),
             Err(what) => core.connections.stall(index, *what),
         }
         Some(refusal.is_ok())
@@ -553,6 +579,20 @@ impl Engine {
         core.connections.close(index, false);
     }
 
+    #[cold]
+    fn refuse_at_gate(&mut self, index: ConnectionId, (command, args): (&'static Registered, Args<'_>), error: &Error) {
+        if command.is_audited {
+            let client = &self.host.core.connections[index].client;
+            self.host.audit(
+                client.session,
+                (command, args),
+                Context::of(client.in_multi()),
+                Answered::of_error(error.text().as_bytes()),
+            );
+        }
+        self.refuse(index, Some(command), error);
+    }
+
     /// Replies an error to a command that was not run.
     #[cold]
     pub(super) fn refuse(&mut self, index: ConnectionId, command: Option<&'static Registered>, error: &Error) {
@@ -561,6 +601,7 @@ impl Engine {
             core.counters.commands[command.index].rejected += 1;
         }
         let session = core.connections[index].client.session;
+        core.counters.charge(session.user);
         if session.is_loader {
             replay_error::handle(
                 &core.view,
@@ -613,6 +654,7 @@ impl Engine {
         }
         let mut out = Vec::new();
         error.write_reply(&mut out);
+        core.counters.charge(connection.client.session.user);
         core.counters.replied(&out);
         core.connections.append_reply(&core.view, index, &out);
         core.connections.close(index, true);

@@ -98,7 +98,12 @@ impl Engine {
             Answer::Confirmed { id } => txns.confirmed(host, id),
             Answer::GatesClosed(pause) => self.pauses.gates_closed(&mut host.core, &mut host.mesh, txns, pause),
             Answer::JobDone { target, result, nanos } => self.gatherings.job_done(host, target, result, nanos),
-            Answer::Served { client, reply, slow } => self.blocked.served(&mut host.core, &mut host.mesh, client, &reply, slow),
+            Answer::Served { client, reply, slow, uncharged_nanos } => {
+                if let Some(nanos) = uncharged_nanos {
+                    host.charge_served(client, nanos, &reply);
+                }
+                self.blocked.served(&mut host.core, &mut host.mesh, client, &reply, slow);
+            }
             Answer::Ready { waiter } => {
                 if let Some((index, command)) = self.blocked.ready(&mut host.core.connections, &waiter) {
                     txns.retry_blocked(&host.core.view, &host.core.connections, &mut host.mesh, index, command, &waiter);

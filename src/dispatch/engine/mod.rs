@@ -118,6 +118,7 @@ impl Engine {
 
     #[inline(never)]
     fn do_left_work(&mut self) {
+        self.host.end_charging();
         loop {
             if self.host.core.connections.has_claimed() {
                 self.blocked.release_claimed(&mut self.host.core, &mut self.host.mesh);

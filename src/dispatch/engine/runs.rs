@@ -46,6 +46,8 @@ impl Engine {
         connection.forget_answered();
         let is_own = commands[0].key.is_none_or(|key| view.hasher().shard_of(key.slot) == view.id());
         if view.has_all_keys() || (is_own && !connection.link.output.awaits_replies()) {
+            let user = connection.client.session.user;
+            self.host.keep_charging(user);
             self.run_all_here(index, pipeline, commands, input, turn_ends)
         } else {
             self.send_run(index, pipeline, commands, input)

@@ -1,6 +1,8 @@
 //! Starts an admitted command on its [`Route`].
 
+use crate::acl::Context;
 use crate::core::affinity::Affinity;
+use crate::core::audit::Answered;
 use crate::core::client::Special;
 use crate::core::command::Action;
 use crate::core::connection::{GroupKind, Stall};
@@ -8,7 +10,6 @@ use crate::core::counters::Ending;
 use crate::core::io_queue::Io;
 use crate::core::registry::{Registered, Run};
 use crate::core::scripts::ScriptCall;
-use crate::core::session::Session;
 use crate::core::stalled::WaitsFor;
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
@@ -26,7 +27,6 @@ use crate::exchange::ConnectionId;
 use kvreplication::merge::Rank;
 use kvshard::command::{Channels, KeyUse};
 use kvshard::{Args, Error, Flags, Reply, ShardId};
-use std::num::NonZeroU64;
 
 impl Engine {
     /// Runs an admitted command, here or elsewhere. False: it was not started, and must be retried later.
@@ -75,6 +75,7 @@ impl Engine {
         if may_link {
             self.announcements.script_begins(connection.client.id());
         }
+        let user = connection.client.session.user;
         let before = connection.client.last_command.replace(command);
         connection.client.command_count += 1;
         if key.is_none() {
@@ -90,7 +91,12 @@ impl Engine {
             }
             Route::Node => {}
             _ if command.flags().has(Flags::RUNS_QUEUE) => self.exec(index, route, command, args),
-            Route::Local => self.run_here(index, command, args, key),
+            Route::Local => {
+                if command.flags().has(Flags::WRITE) {
+                    self.host.keep_charging(user);
+                }
+                self.run_here(index, command, args, key);
+            }
             _ => self.start_elsewhere(index, route, (command, args), key, None),
         }
         true
@@ -180,7 +186,10 @@ impl Engine {
     ) -> Option<Vec<u8>> {
         let host = &mut self.host;
         let body = || Body::of_command(caller, command, args.to_buf(), None);
-        match self.scripts.run_on_shard(host, caller, (command, args), call, key, is_confined_to_slot) {
+        host.begin_charging(caller.session.user);
+        let progress = self.scripts.run_on_shard(host, caller, (command, args), call, key, is_confined_to_slot);
+        host.end_charging();
+        match progress {
             OnShard::Replied(reply) => return Some(reply),
             OnShard::NeedsShard => {
                 let item = match caller.origin {
@@ -303,6 +312,7 @@ impl Engine {
         let run = Execution { command, args, session, may_block: !session.is_loader, key, reply_max, counted: Counted::Call };
         let shard = core.store.shard_mut().expect("free keys are in place");
         let outcome = run.run_sharing(core.view.id(), shard, core.view.now(), &mut core.counters, out, !silent);
+        let answered = if command.is_audited { Some(Answered::of_reply(&out[start..])) } else { None };
         let string = if outcome.is_shared { shard.shared_reply.take() } else { None };
         if outcome.wait.is_none() {
             if !silent {
@@ -314,6 +324,9 @@ impl Engine {
         }
         if outcome.overflowed && !silent {
             self.host.core.close_for_output(index);
+        }
+        if let Some(answered) = answered {
+            self.host.audit(session, (command, args), Context::TopLevel, answered);
         }
         if let Some(entry) = self.host.finish(&run, &outcome) {
             self.host.core.profiler.keep_slow(&self.host.core.connections, *entry, Some(index));
@@ -363,15 +376,12 @@ impl Engine {
             connection.link.output.note_alone(origin.place);
         }
         let is_followed = is_split && !stalls && !is_alone;
-        let client = &core.connections[index].client;
-        let is_restricted = command.is_script() && client.special.has(Special::RESTRICTED);
-        let session =
-            Session { restricted_user: is_restricted.then(|| NonZeroU64::MIN.saturating_add(client.user.id)), ..session };
         Some(Item { origin, session, command, may_restart, is_barrier: false, key, is_followed, rank: Rank::default() })
     }
 
     /// Runs a node command for a connection. False: it must be retried later.
     fn run_node_command(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
+        self.host.end_charging();
         let subscribes = command.flags().has(Flags::SUBSCRIBED) && command.spec.channels != Channels::None;
         if subscribes && self.host.core.connections.moves_before(&self.host.core.view, Affinity::Subscription, index) {
             return false;
@@ -382,7 +392,15 @@ impl Engine {
         let is_shown = self.host.core.connections[index].client.shows_reply();
         let reply_max = session.output_max(&self.host.core.view.config().client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, reply_max);
-        let action = node::call(&mut self.host, &mut self.scripts.cache, index, (command, args, None), None, &mut reply);
+        let action = node::call(
+            &mut self.host,
+            &mut self.scripts.cache,
+            index,
+            (command, args, None),
+            None,
+            Context::TopLevel,
+            &mut reply,
+        );
         let overflowed = reply.is_dropped() && is_shown;
         let nanos = self.host.core.view.time.lap();
         if matches!(action, Action::NotYet) {

@@ -33,6 +33,7 @@ impl Host {
         while let Some(&share) = batch.shares.get(batch.done_shares) {
             let end = batch.ops_of(batch.done_shares).end;
             let mut session = share.run.session;
+            self.begin_charging(session.user);
             while batch.done_ops < end {
                 if is_cut(self) {
                     return None;
@@ -107,6 +108,7 @@ impl Host {
 
     /// Returns a batch to core `from`. If steps are left, the replies so far go ahead, and the batch stays the next message.
     pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
+        self.end_charging();
         self.end_run();
         batch.nanos += self.core.view.time.last_stamp() - began;
         invalidate::attach(&mut self.core, &mut self.mesh, from, &mut batch.replies);

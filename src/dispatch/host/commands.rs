@@ -2,6 +2,8 @@
 
 use super::Host;
 use super::execute::{Counted, Execution};
+use crate::acl::Context;
+use crate::core::audit::Answered;
 use crate::core::client_budget;
 use crate::core::connection::Stall;
 use crate::core::counters::Counters;
@@ -90,6 +92,9 @@ impl Host {
             out.extend_from_slice(b"\r\n");
         }
         let waits = outcome.wait.map(|wait| (wait, add_waiter(&mut self.core.store, from, session, (command, args), wait)));
+        if command.is_audited {
+            self.audit(session, (command, args), Context::TopLevel, Answered::of_reply(&out[start..]));
+        }
         let slow = self.finish(&run, &outcome);
         let overflowed = outcome.overflowed;
         let has_news = waits.is_some() || slow.is_some() || overflowed || !shared.is_empty();
@@ -230,6 +235,7 @@ pub(crate) fn add_waiter(
 /// Answers a command that is not run.
 #[cold]
 pub(crate) fn refuse_item(counters: &mut Counters, item: &Item, error: &Error, replies: &mut Replies) {
+    counters.charge(item.session.user);
     write_refusal(counters, item.command, error, &mut replies.bytes);
     replies.end(item.origin, None);
 }

@@ -160,6 +160,8 @@ impl Host {
         let Execution { command, counted, .. } = *run;
         let nanos = self.core.view.time.lap();
         let core = &mut self.core;
+        #[cfg(test)]
+        assert_eq!(core.counters.users.charged(), run.session.user, "{} is charged to its own user", command.spec.name);
         if outcome.failed && run.session.is_loader {
             skip_or_exit(core.view.node(), core.view.config(), run.session.client);
         }

@@ -66,11 +66,13 @@ impl Host {
         self.core.view.time.begin_commands();
         let began = self.core.view.time.last_stamp();
         for share in 0..batch.shares.len() {
+            self.begin_charging(batch.shares[share].run.session.user);
             while batch.results.len() < batch.fragments_of(share).end {
                 let range = batch.next_txn();
                 self.run_txn(&mut batch, share, range);
             }
         }
+        self.end_charging();
         batch.nanos = self.core.view.time.last_stamp() - began;
         self.return_batch(batch);
     }

@@ -34,8 +34,10 @@ impl Host {
             match work {
                 Work::Command { item, args } => {
                     let mut replies = self.begin_granted(ticket, &item);
+                    self.begin_charging(item.session.user);
                     let news =
                         self.run_sent(item.origin.core, &item.session, (item.command, args.args(), item.key), &mut replies.bytes);
+                    self.end_charging();
                     replies.end(item.origin, news);
                     self.send_replies(item.origin.core, replies);
                 }

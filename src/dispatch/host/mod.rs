@@ -3,7 +3,9 @@
 //! The host has everything that this takes, and no interpreter, so it is `Send`: another core may [`steal`] its work. It hands
 //! scripts to its caller, and leaves what concerns this core's waiting clients and transactions as `Event`s.
 
+mod audit;
 mod batches;
+mod charging;
 mod commands;
 pub(crate) mod execute;
 mod fragments;
@@ -56,6 +58,7 @@ pub(crate) struct Host {
     reclaimer: Reclaimer,
     jobs: jobs::WaitingJobs,
     ranking: order::Ranking,
+    growth: charging::GrowthMeter,
     /// Granted work is running. It may release locks, and must not start further work from within.
     is_granting: bool,
     /// See [`Host::runs_late`].
@@ -84,6 +87,7 @@ impl Host {
             compaction: Compaction::default(),
             jobs: jobs::WaitingJobs::default(),
             ranking: order::Ranking::default(),
+            growth: charging::GrowthMeter::default(),
             is_granting: false,
             runs_late: false,
             is_maintenance_due: false,
@@ -190,6 +194,8 @@ impl Host {
         let outcome = step(&mut self.evictor, &core.view, &mut core.store, &mut self.mesh, self.queue.locks());
         if let Some(nanos) = self.evictor.take_cycle() {
             core.profiler.note_latency("eviction-cycle", core.view.now(), nanos);
+            core.profiler.evicted_bytes += self.evictor.take_freed();
+            self.growth.note_full(core.view.time.last_stamp());
             publish::pending_events(core, &mut self.mesh);
         }
         outcome
@@ -284,6 +290,7 @@ impl Host {
             offloads: _,
             reclaimer: _,
             ranking: _,
+            growth: _,
             is_granting: _,
             runs_late: _,
             is_maintenance_due: _,

@@ -87,8 +87,9 @@ pub(crate) fn answer_of(
         Served::Done { waiter, keys: _keys, reply } => {
             #[cfg(test)]
             crate::core::trace::tell(crate::core::trace::Event::Served { waiter: &waiter, keys: &_keys, now: view.now() });
-            let slow = count_served(view, counters, profiler, &waiter, nanos, &reply);
-            (waiter.core, Answer::Served { client: waiter.client, reply, slow })
+            let slow = counters.uncharged(|counters| count_served(view, counters, profiler, &waiter, nanos, &reply));
+            let uncharged_nanos = Some(u32::try_from(nanos).unwrap_or(u32::MAX));
+            (waiter.core, Answer::Served { client: waiter.client, reply, slow, uncharged_nanos })
         }
         Served::Remote { waiter } => (waiter.core, Answer::Ready { waiter }),
     }
@@ -105,12 +106,16 @@ pub(crate) fn release_waiter(
 ) {
     let mut reply = Vec::new();
     Reply::new(&mut reply, waiter.resp3).error(error);
-    counters.replied(&reply);
     let command = view.node().registry.defined_by(waiter.spec);
-    command.iter().for_each(|command| counters.gave_up(command.index, &reply));
+    counters.uncharged(|counters| {
+        counters.replied(&reply);
+        if let Some(command) = command {
+            counters.gave_up(command.index, &reply);
+        }
+    });
     let is_logged = counters.counts_ended_waits && profiler.is_notable(0, reply.len());
     let used = SlotUse { bytes_out: reply.len() as u64, ..SlotUse::default() };
     let slow =
         command.filter(|_| is_logged).and_then(|command| profiler.slow_entry(view, counters, command, waiter.args.args(), &used));
-    mesh.answer(waiter.core, Answer::Served { client: waiter.client, reply, slow: slow.map(Box::new) });
+    mesh.answer(waiter.core, Answer::Served { client: waiter.client, reply, slow: slow.map(Box::new), uncharged_nanos: Some(0) });
 }

@@ -188,6 +188,8 @@ pub(crate) enum Answer {
         reply: Vec<u8>,
         /// Its entry for the slow log, if it was slow enough.
         slow: Option<Box<SlowEntry>>,
+        /// The time of serving, if the call has been counted on a core that does not know the client's user.
+        uncharged_nanos: Option<u32>,
     },
     /// A blocked client's key is ready; its own core is to run the command.
     Ready {

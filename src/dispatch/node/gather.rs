@@ -15,6 +15,7 @@
 //! no change pending, and every core refreshes its gate.
 
 use crate::core::Core;
+use crate::core::audit::{Answered, Record};
 use crate::core::command::{AsksPeers, Finish, Gather, JobResult, Needs, On, OwnPart};
 use crate::core::connection::Stall;
 use crate::core::registry::Registered;
@@ -93,6 +94,7 @@ struct Gathering {
     pins_connections: bool,
     /// With [`Gather::skips_stuck`]: what it does not wait for, and the job, for beginning again.
     skipped: Option<(Obstacles, Job)>,
+    audit: Option<Box<Record>>,
 }
 
 /// What a gathering must not wait for, because the [watchdog] has found threads stuck.
@@ -148,7 +150,7 @@ impl Gatherings {
     fn begin_for(&mut self, host: &mut Host, caller: Caller, query: Query, parent: Option<Parent>) {
         let Query { gather, command, args, nanos, .. } = query;
         let own = host.core.view.id();
-        let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred, skips_stuck, .. } = gather;
+        let Gather { on, needs, asks, own_part, job, finish, outlives_client, is_deferred, skips_stuck, audit, .. } = gather;
         let stuck = if skips_stuck { Obstacles::now(&host.core.view) } else { Obstacles::default() };
         let cores = match on {
             On::AllCores => ShardId::all(host.core.view.node().cores).filter(|core| !stuck.cores.contains(core)).collect(),
@@ -179,6 +181,7 @@ impl Gatherings {
             is_deferred,
             pins_connections,
             skipped: skips_stuck.then(|| (stuck, job.clone())),
+            audit,
         };
         let id = self.all.add(own, Awaited::Results(Box::new(gathering)));
         if pins_connections {
@@ -251,9 +254,9 @@ impl Gatherings {
         };
         for id in self.all.ids(host.core.view.id(), is_outdated) {
             if let Some(Awaited::Results(gathering)) = self.remove(&host.core.view, id)
-                && let Gathering { caller, parent, command, args, nanos, finish, skipped: Some((_, job)), .. } = *gathering
+                && let Gathering { caller, parent, command, args, nanos, finish, skipped: Some((_, job)), audit, .. } = *gathering
             {
-                let gather = Gather::of_parts(job, finish).up_to_date();
+                let gather = Gather { audit, ..Gather::of_parts(job, finish).up_to_date() };
                 self.begin_for(host, caller, Query { index: caller.index, gather, command, args, nanos }, parent);
             }
         }
@@ -273,7 +276,7 @@ impl Gatherings {
             Some(Awaited::Settled(caller, reply)) => return host.mesh.emit(Event::Settled { caller, reply }),
             None => return,
         };
-        let Gathering { caller, parent, command, args, results, finish, is_deferred, .. } = gathering;
+        let Gathering { caller, parent, command, args, results, finish, is_deferred, audit, .. } = gathering;
         let began = host.core.view.time.nanos();
         let mut out = Vec::new();
         let nanos = |core: &Core| gathering.nanos + gathering.job_nanos + (core.view.time.nanos() - began);
@@ -284,6 +287,7 @@ impl Gatherings {
                 Ok(None) => {}
                 Ok(Some(mut gather)) => {
                     gather.is_deferred |= is_deferred;
+                    gather.audit = audit;
                     let query = Query { index: caller.index, gather, command, args, nanos: nanos(&host.core) };
                     return self.begin_for(host, caller, query, parent);
                 }
@@ -297,6 +301,9 @@ impl Gatherings {
         let nanos = nanos(&host.core);
         if keys::is_search(command) {
             self.search.get_or_insert(Average::starting_at(nanos.min(2 * PIPELINED_SEARCH_NANOS))).note(nanos, 1);
+        }
+        if let Some(record) = audit {
+            host.write_audit(record, if out.is_empty() { Answered::Unknown } else { Answered::of_reply(&out) });
         }
         super::count(&mut host.core, &mut host.mesh, resp3.map(|_| caller.index), command, args.args(), nanos, &out);
         match (parent, caller.origin) {

@@ -3,7 +3,9 @@
 pub(crate) mod gather;
 
 use super::mesh::Mesh;
+use crate::acl::{Context, UserId};
 use crate::core::Core;
+use crate::core::audit::{Answered, Record};
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Continuation, Gather};
 use crate::core::counters::Ending;
@@ -29,6 +31,7 @@ pub(crate) fn call(
     index: ConnectionId,
     (command, args, continuation): (&'static Registered, Args<'_>, Option<Continuation>),
     mut space: Option<&mut Workspace>,
+    context: Context,
     reply: &mut Reply<'_>,
 ) -> Action {
     let Run::Node(node_command) = command.run else { unreachable!("a command with the node's route runs on the node") };
@@ -37,6 +40,9 @@ pub(crate) fn call(
         Some(space) => reveal(host, command, space, &until),
         None => host.core.connections.queue_held_messages(index),
     }
+    let Core { view, connections, .. } = &host.core;
+    let record =
+        command.is_audited.then(|| Record::new(view, connections, connections[index].client.session, (command, args), context));
     let in_exec = space.is_some();
     let told_micros = space.as_ref().and_then(|space| space.told_micros);
     let (shards, effects) = space.as_deref_mut().map(Workspace::for_node_command).unwrap_or_default();
@@ -52,17 +58,37 @@ pub(crate) fn call(
     if !keys::is_harmless(command) {
         host.core.refresh_conditions();
     }
-    let action = result.unwrap_or_else(|error| {
+    let mut action = result.unwrap_or_else(|error| {
         reply.out.clear();
         reply.error(&error);
         Action::Done
     });
+    if let Some(record) = record.flatten() {
+        audit(host, index, record, &mut action, reply.out);
+    }
     if let Some(space) = space {
         space.collect_from_shards();
         space.told_micros = told_micros;
         space.is_deferred |= matches!(action, Action::Deferred | Action::Gather(Gather { is_deferred: true, .. }));
     }
     action
+}
+
+/// Writes a command's audit line, or leaves that to whoever completes its reply.
+#[cold]
+fn audit(host: &mut Host, index: ConnectionId, record: Box<Record>, action: &mut Action, reply: &[u8]) {
+    match action {
+        // The handler is called again.
+        Action::NotYet | Action::HoldKeys | Action::HoldAll | Action::Fetch(..) => {}
+        Action::Gather(gather) => gather.audit = Some(record),
+        Action::Done | Action::Deferred | Action::Unwatch | Action::Close => host.write_audit(record, Answered::of_reply(reply)),
+        // The reply may never come, as after SHUTDOWN.
+        Action::Await | Action::Reload(_) | Action::Block { .. } | Action::Move(_) | Action::Leave(_) => {
+            let Core { view, connections, .. } = &mut host.core;
+            record.write(&view.node().audit, view.config(), &Answered::Started);
+            connections[index].client.awaited_audit = Some(record);
+        }
+    }
 }
 
 /// Lets a node command see, or come behind, what its transaction has done so far.
@@ -108,6 +134,7 @@ pub(crate) fn count(
         }
         return;
     }
+    core.counters.charge(client.map_or(UserId::NOBODY, |client| client.session.user));
     match command.flags().has(Flags::RUNS_QUEUE) && reply.is_empty() {
         true => core.counters.transaction_begins(command.index),
         false => core.counters.called(command.index, nanos, ending),

@@ -3,8 +3,9 @@
 use super::declared::Declared;
 use super::tentative::Tentative;
 use super::{Rules, Running, SLICE_NANOS, ScriptRunner, Stop, admission};
-use crate::acl::{Keys, User};
+use crate::acl::{Context, Keys, User};
 use crate::core::Core;
+use crate::core::audit::Answered;
 use crate::core::command::Action;
 use crate::core::connections::Connections;
 use crate::core::counters::Ending;
@@ -172,6 +173,9 @@ impl ScriptRunner {
                 Reply::new(reply, false).error(&error);
                 found.into_iter().for_each(|command| host.core.counters.commands[command.index].rejected += 1);
                 host.core.counters.error_reply(reply);
+                if let Some(command) = found.filter(|command| command.is_audited) {
+                    host.audit(rules.session, (command, args), Context::Script, Answered::of_reply(reply));
+                }
                 undo.iter().for_each(|_| tentative.count(found, None, reply));
                 return None;
             }
@@ -198,6 +202,9 @@ impl ScriptRunner {
             .map(|key| KeyHint { at: 1, ..key });
         let run = Execution { command, args, session, may_block: false, key, reply_max: usize::MAX, counted: Counted::Call };
         let outcome = space.execute_hidden(&host.core.view, &mut host.core.store, &mut host.core.counters, &run, hidden, reply);
+        if command.is_audited {
+            host.audit(session, (command, args), Context::Script, Answered::of_reply(reply));
+        }
         // For CLIENT TRACKING in Redis 7.0, any read by the script counts as a read of all declared keys.
         if let Some(core) =
             rules.caller.session.caches.filter(|_| session.caches.is_none() && command.flags().has(Flags::READONLY))
@@ -244,7 +251,8 @@ impl ScriptRunner {
         let began = host.core.view.time.nanos() - earlier_nanos.unwrap_or(0);
         let mut reply = Reply::new(out, running.rules.session.resp3);
         space.hide_effects(&mut host.core.store, hidden);
-        let mut action = node::call(host, &mut self.cache, index, (command, args, continuation), Some(space), &mut reply);
+        let mut action =
+            node::call(host, &mut self.cache, index, (command, args, continuation), Some(space), Context::Script, &mut reply);
         space.hide_effects(&mut host.core.store, Default::default());
         if let Action::Move(keys) = action {
             action = space.take_keys(&host.core.view, &mut host.core.store, *keys, running.rules.session, hidden, &mut reply);

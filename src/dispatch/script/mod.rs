@@ -66,7 +66,6 @@ const SLICE_NANOS: u64 = 1_000_000;
 pub(crate) struct ScriptRunner {
     pub cache: Scripts,
     long: Option<LongScript>,
-    users: users::KnownUsers,
     /// The client that runs scripts' node commands, with its generation.
     client: Option<(ConnectionId, u32)>,
 }
@@ -179,7 +178,7 @@ pub(crate) enum InTransaction {
 
 impl ScriptRunner {
     pub(crate) fn new(config: &Config) -> ScriptRunner {
-        ScriptRunner { cache: Scripts::new(config), long: None, users: Default::default(), client: None }
+        ScriptRunner { cache: Scripts::new(config), long: None, client: None }
     }
 
     /// The script or function that a command names.
@@ -348,7 +347,7 @@ impl ScriptRunner {
         let ScriptCall { program, keys, is_read_only } = call;
         let is_out_of_memory = admission::admit_script(host, program.flags(), caller.session, is_read_only)?;
         let core = &mut host.core;
-        let restricted = self.users.restricted(&core.view, &core.connections, caller)?;
+        let restricted = users::restricted(&core.view, &core.connections, caller)?;
         let seed = core.store.random.next();
         let holds_all = undo.is_none();
         let (mut interpreter, callable) = self.cache.take(&program, holds_all, seed)?;

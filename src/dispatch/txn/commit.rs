@@ -114,7 +114,7 @@ fn answer_all(host: &mut Host, Answered { mut replies, last, served }: Answered)
         Some(LastReply::Complete(caller, reply)) => host.answer_caller(caller, reply),
         Some(LastReply::Deferred(caller, reply)) => host.mesh.emit(Event::Deferred { caller, reply }),
         Some(LastReply::Served(client, reply)) => {
-            host.mesh.answer(host.core.view.id(), Answer::Served { client, reply, slow: None })
+            host.mesh.answer(host.core.view.id(), Answer::Served { client, reply, slow: None, uncharged_nanos: None })
         }
         None => {}
     }

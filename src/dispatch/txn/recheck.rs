@@ -157,6 +157,7 @@ fn holds_back(node: Conditions, task: &Task, only_reads: bool) -> bool {
 impl Body {
     /// Cancels the commands unless `recheck` lets them run. Returns the error reply, if there is one.
     pub(super) fn cancel(&mut self, counters: &mut Counters, recheck: &Recheck) -> Vec<u8> {
+        counters.charge(self.caller.session.user);
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, self.caller.session.resp3);
         match recheck {

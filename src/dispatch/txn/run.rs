@@ -9,6 +9,7 @@ use super::task::{Body, Form, Group};
 use super::{Wake, recheck};
 use crate::acl::Context;
 use crate::core::Core;
+use crate::core::audit::Answered;
 use crate::core::client::Special;
 use crate::core::command::{Action, Continuation};
 use crate::core::connection::{Connection, GroupKind};
@@ -25,7 +26,6 @@ use crate::dispatch::fetch::{self, Wanted};
 use crate::dispatch::host::Host;
 use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::locks::Ticket;
-use crate::dispatch::mesh::Mesh;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::mesh::slice::TURN_NANOS_MAX;
 use crate::dispatch::mesh::transfer::LockSet;
@@ -193,7 +193,9 @@ impl Run {
         resumed: Option<(Suspension, Wake)>,
     ) -> RunProgress {
         let began = host.core.view.time.last_stamp();
+        host.begin_charging(self.body.caller.session.user);
         let progress = self.run_commands(host, scripts, id, resumed);
+        host.end_charging();
         if self.body.is_exec() && !self.body.caller.session.is_loader {
             let Core { view, counters, .. } = &mut host.core;
             self.exec_nanos += view.time.last_stamp() - began;
@@ -231,7 +233,7 @@ impl Run {
                 if matches!(self.body.form, Form::Retry(_)) && recheck::is_void(&host.core.connections, &self.body) {
                     continue;
                 }
-                if self.body.is_exec() && !self.may_run_queued(&mut host.core, &mut host.mesh) {
+                if self.body.is_exec() && !self.may_run_queued(host) {
                     continue;
                 }
                 if id.is_some_and(|id| self.offload(&host.core.view, &host.offloads, id)) {
@@ -311,7 +313,8 @@ impl Run {
 
     /// Checks the latest of EXEC's commands just before it runs, and shows it to monitors. The user or its rules may have changed
     /// since it was queued, even within the transaction. False: it may not run, and has its error.
-    fn may_run_queued(&mut self, core: &mut Core, mesh: &mut Mesh) -> bool {
+    fn may_run_queued(&mut self, host: &mut Host) -> bool {
+        let Host { core, mesh, .. } = host;
         let caller = self.body.caller;
         let (command, args) = &self.body.commands[self.next - 1];
         // Transactions in a group were checked when they joined it, and are not shown.
@@ -325,6 +328,7 @@ impl Run {
             let start = self.out.len();
             Reply::new(&mut self.out, false).error(&denied.error_in_exec());
             core.counters.error_reply(&self.out[start..]);
+            host.audit(caller.session, (command, args.args()), Context::Multi, Answered::of_reply(&self.out[start..]));
             return false;
         }
         if matches!(self.body.form, Form::Exec { shown: Some(_), .. }) {
@@ -354,7 +358,11 @@ impl Run {
         };
         let counted = if matches!(self.body.form, Form::Retry(_)) { Counted::Retry } else { Counted::Call };
         let run = Execution { command, args, session, may_block, key: None, reply_max, counted };
+        let start = self.out.len();
         let outcome = self.space.execute(&host.core.view, &mut host.core.store, &mut host.core.counters, &run, &mut self.out);
+        if command.is_audited {
+            host.audit(session, (command, args), Context::of(self.body.is_exec()), Answered::of_reply(&self.out[start..]));
+        }
         if outcome.overflowed {
             caller.close_for_output(&host.core.view, &mut host.core.connections, &mut host.core.counters);
         }
@@ -377,12 +385,19 @@ impl Run {
         let session = caller.connection(&host.core.connections)?.client.session;
         let most = session.output_max(&host.core.view.config().client_output_buffer_limit);
         let mut reply = Reply::bounded(&mut bytes, session.resp3, most.saturating_sub(self.out.len()));
-        let action = match node::call(host, scripts, index, (command, args, continuation), Some(&mut self.space), &mut reply) {
-            Action::Move(keys) => {
-                self.space.take_keys(&host.core.view, &mut host.core.store, *keys, caller.session, Hidden::default(), &mut reply)
-            }
-            action => action,
-        };
+        let context = Context::of(self.body.is_exec());
+        let action =
+            match node::call(host, scripts, index, (command, args, continuation), Some(&mut self.space), context, &mut reply) {
+                Action::Move(keys) => self.space.take_keys(
+                    &host.core.view,
+                    &mut host.core.store,
+                    *keys,
+                    caller.session,
+                    Hidden::default(),
+                    &mut reply,
+                ),
+                action => action,
+            };
         let overflowed = reply.is_dropped();
         let nanos = earlier_nanos.unwrap_or(0) + host.core.view.time.lap();
         if !matches!(action, Action::Gather(_) | Action::Fetch(..)) {

@@ -75,6 +75,8 @@ pub(crate) struct Evictor {
     arriving_keys: HashSet<Box<[u8]>>,
     /// See [`Evictor::take_cycle`].
     cycle_nanos: Option<u64>,
+    /// See [`Evictor::take_freed`].
+    freed_bytes: u64,
 }
 
 /// A core's share of the free memory, which it may use without adding up all threads' counters again.
@@ -183,6 +185,11 @@ impl Evictor {
     #[inline]
     pub(crate) fn take_cycle(&mut self) -> Option<u64> {
         self.cycle_nanos.take()
+    }
+
+    /// The bytes that eviction has freed on this core since the last call.
+    pub(crate) fn take_freed(&mut self) -> u64 {
+        std::mem::take(&mut self.freed_bytes)
     }
 
     /// Exchanges the allowance. One goes by the counter of one thread, so a thread that steals work brings its own.
@@ -306,6 +313,7 @@ impl Evictor {
         view.node().evictions.keys.fetch_add(progress, Ordering::Relaxed);
         self.evicted += progress;
         self.lead += evicted;
+        self.freed_bytes += (before - memory::data_of_this_thread()).max(0).cast_unsigned();
         stopped
     }
 

@@ -94,7 +94,8 @@ impl Secured {
         let has_output = session.has_output();
         let has_ended = (is_at_end || session.has_ended()) && !link.input.has_ended();
         if was_handshaking && !session.is_handshaking() {
-            clients::finish_handshake(&engine.host.core.view, &mut engine.host.core.connections, index);
+            let core = &mut engine.host.core;
+            clients::finish_handshake(&core.view, &mut core.connections, &mut core.counters, index);
         }
         if has_output {
             engine.host.core.connections.want_flush(index);

@@ -14,6 +14,7 @@ mod roles;
 mod shutdown;
 mod tier;
 mod tier_budgets;
+mod users;
 
 use super::node::Life;
 use super::runs::{Plan, is_as_is};

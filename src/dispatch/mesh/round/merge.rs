@@ -46,6 +46,7 @@ impl Round {
     /// Appends the reply of a transaction that has all its results. Returns what has to go with it.
     pub(super) fn merge(&self, core: &mut Core, txn: &ScatteredTxn, out: &mut Vec<u8>) -> Option<Box<ReplyExtras>> {
         let session = &self.runs[txn.run as usize].run.session;
+        core.counters.charge(session.user);
         let start = out.len();
         let mut shared = Vec::new();
         let mut overflowed = false;

@@ -22,6 +22,22 @@ const OF_CORES: &[Row] = &[
     ("fsyncs", "kvcore_core_fsyncs_total", "Syncs of a core's append-only file."),
 ];
 
+const OF_USERS: &[Row] = &[
+    ("commands", "kvcore_user_commands_total", "Commands that a user has run."),
+    ("errors", "kvcore_user_errors_total", "Errors that a user has got."),
+    ("net_in", "kvcore_user_net_input_bytes_total", "Bytes of a user's requests."),
+    ("net_out", "kvcore_user_net_output_bytes_total", "Bytes of a user's replies and messages."),
+    ("connections", "kvcore_user_clients", "Clients that are logged in as a user."),
+    ("logins", "kvcore_user_logins_total", "How often a client has logged in as a user."),
+    ("data_added", "kvcore_user_data_added_bytes_total", "Bytes by which a user's commands have made the data grow."),
+    ("data_freed", "kvcore_user_data_freed_bytes_total", "Bytes by which a user's commands have made the data shrink."),
+    (
+        "data_added_when_full",
+        "kvcore_user_data_added_when_full_bytes_total",
+        "Bytes that a user has added while the memory was full.",
+    ),
+];
+
 const OF_INDEXES: &[Row] = &[
     ("documents", "kvcore_index_documents", "Documents in a search index."),
     ("bytes", "kvcore_index_bytes", "Memory of a search index."),
@@ -46,6 +62,9 @@ const OF_NODE: &[Row] = &[
     ("kvcore_compressions", "kvcore_compressions_total", "Attempts to compress a value."),
     ("kvcore_compressions_without_gain", "kvcore_compressions_without_gain_total", "Attempts that have gained too little."),
     ("kvcore_decompressions", "kvcore_decompressions_total", "Reads of compressed values."),
+    ("kvcore_audit_lines", "kvcore_audit_lines_total", "Audit lines that were written."),
+    ("kvcore_audit_dropped_lines", "kvcore_audit_dropped_lines_total", "Audit lines that were dropped, as there were too many."),
+    ("userstats_left_out", "kvcore_users_left_out", "Users that have no metrics, as others have taken more CPU time."),
     ("master_sync_read_bytes", "kvcore_full_sync_received_bytes", "Bytes received of the full synchronization under way."),
     ("fencing_sentinels", "kvcore_fencing_sentinels", "Sentinels that confirm this primary."),
 ];
@@ -95,6 +114,11 @@ pub(crate) fn info(out: &mut Families, info: &Fields<'_>) {
         }
         let help = "Time that the syncs of a core's append-only file have taken.";
         out.counter("kvcore_core_fsync_seconds_total", help, &[("core", core)], figures.divided("fsync_ms", 1e3));
+    }
+    for (user, figures) in info.users() {
+        rows(out, OF_USERS, &[("user", &user)], &figures);
+        let help = "Time for which a user's commands have run.";
+        out.counter("kvcore_user_cpu_seconds_total", help, &[("user", &user)], figures.divided("usec", 1e6));
     }
     info.lists("search_index").for_each(|(_, index)| rows(out, OF_INDEXES, &[("index", index.text("name"))], &index));
     for (route, field) in

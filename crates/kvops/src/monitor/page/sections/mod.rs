@@ -20,6 +20,7 @@ mod system;
 pub(super) mod threads;
 mod tiering;
 mod tls;
+mod users;
 
 use super::verdict::{self, Finding, Level};
 use super::viewer::{Failure, Viewer};
@@ -114,6 +115,7 @@ pub(crate) async fn render(
         }
         all.add("commands", "Commands", of_info(&commands::totals))?;
         all.add("slow", "Slow log", commands::slow_log(viewer, &mut clients.node, shown).await)?;
+        all.add("users", "Users", of_info(&users::panel))?;
     }
     all.add("clients", "Clients", clients::panel(viewer, &mut clients.node, info.ok()).await)?;
     // The check's wishes are those of a node with data.
