@@ -377,8 +377,8 @@ fn passwords_come_from_the_address_a_file_or_the_environment_and_are_never_shown
     let url = format!("redis://:s3cret%20$'%22%40%2F@{plain}");
     let hidden = Server::redis(&["--rename-command", "AUTH", ""]);
     for (outcome, code, words) in [
-        (run(&[&url, &format!("unix://ann:s3cret@{socket}")], &[]), 0, "the same"),
-        (run(&[&plain, &socket, "--compare-password-file", &file], &[]), 0, "the same"),
+        (run(&[&url, &format!("unix://ann:s3cret@{socket}")], &[]), 0, "the same. Their users were not compared."),
+        (run(&[&plain, &socket, "--compare-password-file", &file], &[]), 1, "user \"default\": needs no password only in B"),
         (run(&[&plain, &ann], &[("REDISCLI_AUTH", PASSWORD), ("KVCORE_COMPARE_PASSWORD_B", "s3cret")]), 0, "the same"),
         (run(&[&plain, &socket], &[]), 2, "NOAUTH"),
         (run(&[&url, &ann], &[("KVCORE_COMPARE_PASSWORD_B", "s3cret!")]), 2, "refuses the user or the password"),
@@ -391,7 +391,51 @@ fn passwords_come_from_the_address_a_file_or_the_environment_and_are_never_shown
     let marked = format!("\u{feff}{PASSWORD}\r\n\r\n");
     for saved in [marked.encode_utf16().flat_map(u16::to_le_bytes).collect(), marked.into_bytes()] {
         std::fs::write(&*file, saved).expect("written");
-        run(&[&plain, &socket, "--compare-password-file", &file], &[]).check(0, "the same");
+        run(&[&plain, &socket, "--compare-password-file", &file, "--compare-skip-users"], &[]).check(0, "the same");
+    }
+}
+
+/// A user's rules in A and in B, and the finding.
+const USERS: &[(&str, &str, &str)] = &[
+    ("on >a >b ~x* ~y* &c +@read -keys (~z +set)", "on >b >a ~y* ~x* &c +get +@read -keys (~z +set)", ""),
+    ("on +@all -@hash +hget", "on +@all -@hash +hset +hget -hset", ""),
+    ("on >s3cret", "off >s3cret", "is enabled only in A"),
+    ("on >s3cret", "on >s3cret >other", "the passwords differ"),
+    ("on >s3cret", "on nopass", "needs no password only in B"),
+    ("~a*", "%R~a*", "the key pattern \"%R~a*\" is only in B"),
+    ("allchannels", "resetchannels", "the channel pattern \"&*\" is only in A"),
+    ("+@all -flushall", "+@all", "may run \"flushall\" only in B"),
+    ("+config", "+config -config|set", "may run \"config|set\" only in A"),
+    ("+select|1", "+select|2", "may run \"select|1\" only in A"),
+    ("+get (~a +set)", "+get (~b +set)", "the selectors differ"),
+];
+
+fn users_are_compared_beside(program: Program) {
+    let a = Server::start(program, &[]);
+    let b = Server::start(TWO, &[]);
+    assert!(compare(&a, &b).out.ends_with("A and B are the same.\n"));
+    write(&a, &[r#"ACL SETUSER "shop\x1b" on >s3cret"#]);
+    let mut expected = BTreeSet::from([r#"different  user "shop\x1b": only in A"#.to_owned()]);
+    for (number, (of_a, of_b, finding)) in USERS.iter().enumerate() {
+        write(&a, &[&format!("ACL SETUSER u{number} {of_a}")]);
+        write(&b, &[&format!("ACL SETUSER u{number} {of_b}")]);
+        expected.extend((!finding.is_empty()).then(|| format!("different  user \"u{number}\": {finding}")));
+    }
+    let outcome = compare(&a, &b);
+    outcome.check(1, "A and B differ.");
+    assert_eq!(outcome.findings(), expected.iter().map(String::as_str).collect());
+    run(&[&address(&a), &address(&b), "--compare-skip-users"], &[]).check(0, "Their users were not compared.");
+}
+
+#[test]
+fn users_are_compared_by_what_they_may_do() {
+    users_are_compared_beside(REDIS);
+}
+
+#[test]
+fn users_of_later_servers_are_compared() {
+    for later in [Later::Redis88, Later::Valkey91] {
+        users_are_compared_beside(Program::Later(later));
     }
 }
 

@@ -5,9 +5,9 @@
 
 use super::digest::hash;
 use super::filters;
-use super::report::printable;
 use super::values::{Finding, Found, Look, SLICE_BYTES, difference};
 use crate::client::Value;
+use crate::terminal::printable;
 use std::hash::Hash;
 
 /// The largest value that is read, by MEMORY USAGE.

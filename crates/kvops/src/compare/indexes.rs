@@ -1,12 +1,13 @@
 //! Compares the definitions of search indexes, as far as FT.INFO shows them. Their contents follow from the keys.
 
 use super::Trouble;
-use super::node::Node;
-use super::report::{Report, printable, quoted, say};
+use super::report::Report;
 use super::side::Side;
 use crate::client::Value;
+use crate::terminal::quoted;
 use std::collections::BTreeMap;
 
+const SUBJECT: &str = "search indexes";
 const OF_INDEX: [&str; 3] = ["key_type", "prefixes", "filter"];
 const FLAGS: [&str; 6] = ["SORTABLE", "NOSTEM", "NOINDEX", "CASESENSITIVE", "INDEXEMPTY", "INDEXMISSING"];
 const OPTIONS: [&str; 6] = ["WEIGHT", "SEPARATOR", "algorithm", "data_type", "dim", "distance_metric"];
@@ -24,7 +25,7 @@ pub(crate) async fn compare(sides: &mut [Side<'_>; 2], report: &mut Report) -> R
             (Some(_), None) => Some("only in A".to_owned()),
             (None, _) => Some("only in B".to_owned()),
         };
-        difference.map_or(Ok(()), |text| report.list_index(name, &text))?;
+        difference.map_or(Ok(()), |text| report.list_definition("index", name, &text))?;
     }
     Ok(())
 }
@@ -37,24 +38,13 @@ async fn definitions(side: &mut Side<'_>) -> Result<Option<BTreeMap<Vec<u8>, Def
         if !node.has_search {
             continue;
         }
-        let Some(names) = ask(node, &[b"FT._LIST"]).await? else { return Ok(None) };
+        let Some(names) = node.ask_about(SUBJECT, &[b"FT._LIST"]).await? else { return Ok(None) };
         for name in names.items() {
-            let Some(info) = ask(node, &[b"FT.INFO", name.bytes()]).await? else { return Ok(None) };
+            let Some(info) = node.ask_about(SUBJECT, &[b"FT.INFO", name.bytes()]).await? else { return Ok(None) };
             all.insert(name.bytes().to_vec(), definition(&info));
         }
     }
     Ok(Some(all))
-}
-
-async fn ask(node: &mut Node, words: &[&[u8]]) -> Result<Option<Value>, Trouble> {
-    let reply = node.call(words).await?;
-    let Value::Error(error) = &reply else { return Ok(Some(reply)) };
-    let trouble = node.fault(format!("{}: {}", printable(words[0]), printable(error)));
-    if !error.starts_with("NOPERM") && !reply.is_unknown_command() {
-        return Err(trouble);
-    }
-    say(&format!("Warning: search indexes are not compared. {trouble}"));
-    Ok(None)
 }
 
 fn definition(info: &Value) -> Definition {

@@ -1,4 +1,4 @@
-//! `kvcore --compare A B`: whether two servers or clusters of any make hold the same data.
+//! `kvcore --compare A B`: whether two servers or clusters of any make hold the same data, for the same users.
 //!
 //! It only reads, with commands that Redis 7.0 has, and compares contents: DUMP and DEBUG DIGEST differ between makes. Only
 //! values of extension types are read with DUMP, and decoded.
@@ -8,6 +8,7 @@
 //! | `walk` | scans the keys, and decides when a difference counts |
 //! | `values`, `hashes`, `streams`, `hyperloglog`, `dumps` | compare one key |
 //! | `indexes` | compares the definitions of search indexes |
+//! | `users` | compares the users and what they may do |
 //! | `digest` | tells whether a key changes on one side |
 //! | `rounds` | puts the commands for many keys into one pipeline |
 //! | `side`, `topology`, `node` | send each command to the server that has its key |
@@ -28,15 +29,20 @@ mod side;
 mod streams;
 mod subkeys;
 mod topology;
+mod users;
 mod values;
 mod vector_sets;
 mod walk;
 
+pub use crate::access::TlsFiles;
 pub use dumps::Extensions;
-pub use options::{Options, TlsFiles};
+pub use options::Options;
 pub use topology::{SLOTS, slot_of};
 
+use crate::Trouble;
+use crate::access::{MakeTls, PlainValue};
 use crate::client::new_runtime;
+use crate::terminal::say;
 use futures_lite::future::try_zip;
 use report::Report;
 use side::Side;
@@ -46,9 +52,6 @@ use tokio_rustls::rustls::ClientConfig;
 
 /// How often the comparison begins, if a cluster's slots move each time.
 const ATTEMPTS_MAX: usize = 3;
-
-/// Why the comparison cannot go on: a message for the user. What a server has said is escaped in it.
-type Trouble = String;
 
 /// The exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,7 +72,7 @@ pub fn run(
     let runtime = new_runtime().map_err(|error| error.to_string());
     let compared = runtime.and_then(|runtime| runtime.block_on(compare(options, extensions, plain_value, &tls)));
     let verdict = compared.unwrap_or_else(|trouble| {
-        report::say(&format!("The comparison has failed: {trouble}"));
+        say(&format!("The comparison has failed: {trouble}"));
         Verdict::Unknown
     });
     ExitCode::from(verdict as u8)
@@ -78,8 +81,8 @@ pub fn run(
 async fn compare(
     options: &Options,
     extensions: Extensions,
-    plain_value: options::PlainValue,
-    tls: &options::MakeTls<'_>,
+    plain_value: PlainValue,
+    tls: &MakeTls<'_>,
 ) -> Result<Verdict, Trouble> {
     let a = options.access(0, tls, plain_value)?;
     let b = options.access(1, tls, plain_value)?;
@@ -88,12 +91,15 @@ async fn compare(
         side::leave_out_shared_nodes(&mut sides);
         let mut report = Report::new(sides.iter().map(Side::keys).fold(0, u64::saturating_add));
         indexes::compare(&mut sides, &mut report).await?;
+        if !options.skips_users {
+            users::compare(&mut sides, &mut report).await?;
+        }
         walk::compare_all(&mut sides, options, extensions, &mut report).await?;
         if report.has_differences() || !(sides[0].has_moved_slots().await? || sides[1].has_moved_slots().await?) {
             return report.finish(options.allows_changing);
         }
         drop(report);
-        report::say("Slots have moved meanwhile, so the scan may have missed keys. Its result does not count.");
+        say("Slots have moved meanwhile, so the scan may have missed keys. Its result does not count.");
     }
     Err("the slots keep moving; compare when the resharding has ended".to_owned())
 }

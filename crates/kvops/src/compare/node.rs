@@ -1,30 +1,20 @@
-//! The connection to one server: logging in, what INFO says, and pipelines in one database.
+//! The connection to one server: what INFO says, and pipelines in one database.
 
 use super::Trouble;
-use super::report::{printable, say};
-use crate::address::{Address, Endpoint};
+use crate::access::Access;
+use crate::address::Endpoint;
 use crate::client::{Client, Value, within};
 use crate::info::Fields;
+use crate::terminal::{printable, say};
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio_rustls::rustls::ClientConfig;
 
 /// Most bytes of commands that are sent before their replies are read, unless one command is longer. They fit into the socket's
 /// buffers, so a server that stops reading while its replies wait cannot deadlock with us.
 const WINDOW_BYTES_MAX: usize = 48 << 10;
 /// What RESP adds to a short word.
 const FRAMING_BYTES: usize = 10;
-
-/// How the servers of one side are reached.
-pub(crate) struct Access {
-    /// `A` or `B`.
-    pub name: &'static str,
-    pub address: Address,
-    pub tls: Option<Arc<ClientConfig>>,
-    pub timeout: Duration,
-}
 
 /// A command on one key.
 #[derive(Clone)]
@@ -71,8 +61,7 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) async fn open(access: &Access, endpoint: Endpoint) -> Result<Node, Trouble> {
         let label = format!("{} ({endpoint})", access.name);
-        let client = Client::connect(&endpoint, access.tls.as_ref(), access.timeout).await;
-        let client = client.map_err(|error| format!("{label}: cannot connect: {error}"))?;
+        let client = access.connect(&endpoint).await.map_err(|why| format!("{label}: {why}"))?;
         let mut node = Node {
             endpoint,
             run_id: String::new(),
@@ -85,29 +74,10 @@ impl Node {
             database: 0,
             has_database: true,
         };
-        node.log_in(&access.address).await?;
         node.read_info().await?;
         // Keeps eviction from taking all keys for recently used. Redis 7.0 lacks the command, and the user may lack the right.
         node.call(&["CLIENT", "NO-TOUCH", "ON"]).await?;
         Ok(node)
-    }
-
-    async fn log_in(&mut self, address: &Address) -> Result<(), Trouble> {
-        let password = address.password.as_deref().unwrap_or_default();
-        let reply = match &address.user {
-            Some(user) => self.call(&[&b"AUTH"[..], user, password]).await?,
-            None if password.is_empty() => return Ok(()),
-            None => self.call(&[&b"AUTH"[..], password]).await?,
-        };
-        match reply {
-            // One password may be given for both sides, of which only one has any.
-            Value::Error(error) if error.contains("without any password configured") => Ok(()),
-            Value::Error(error) if error.starts_with("DENIED") => Err(self.fault("it is in protected mode (DENIED)")),
-            Value::Error(error) if error.starts_with("ERR max number of clients") => Err(self.fault("it has too many clients")),
-            // The server's text may quote the password.
-            Value::Error(_) => Err(self.fault("it refuses the user or the password")),
-            _ => Ok(()),
-        }
     }
 
     async fn read_info(&mut self) -> Result<(), Trouble> {
@@ -215,6 +185,18 @@ impl Node {
             Value::Error(error) => Err(self.fault(format!("{}: {}", words[0], printable(&error)))),
             reply => Ok(reply),
         }
+    }
+
+    /// The reply to a command that tells about `subject`. `None`: the command is forbidden or absent, and the user has been warned.
+    pub(crate) async fn ask_about(&mut self, subject: &str, words: &[&[u8]]) -> Result<Option<Value>, Trouble> {
+        let reply = self.call(words).await?;
+        let Value::Error(error) = &reply else { return Ok(Some(reply)) };
+        let trouble = self.fault(format!("{}: {}", printable(words[0]), printable(error)));
+        if !error.starts_with("NOPERM") && !reply.is_unknown_command() {
+            return Err(trouble);
+        }
+        say(&format!("Warning: {subject} are not compared. {trouble}"));
+        Ok(None)
     }
 
     pub(crate) async fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value, Trouble> {

@@ -3,28 +3,22 @@
 #![allow(rustdoc::broken_intra_doc_links, reason = "the comments are the text of --help")]
 
 use super::Trouble;
-use super::node::Access;
 use super::report::NAMES;
+use crate::access::{Access, MakeTls, PlainValue, TlsFiles, read_password};
 use crate::address::Address;
 use std::ffi::OsString;
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
-use tokio_rustls::rustls::ClientConfig;
 
 const HEADING: &str = "Comparing two servers";
-/// Longest file with a password. A device might never end.
-const PASSWORD_BYTES_MAX: u64 = 64 << 10;
 
 // A doc comment here would become the program's description.
 #[derive(clap::Args, Clone)]
 #[group(skip)]
 pub struct Options {
-    /// Compare the data of two servers or clusters, and exit with 0 (same), 1 (different) or 2 (unknown)
+    /// Compare the data and users of two servers or clusters, and exit with 0 (same), 1 (different) or 2 (unknown)
     ///
     /// An address is HOST:PORT, redis://[USER[:PASSWORD]@]HOST[:PORT], the same with rediss:// for TLS, or the path of a Unix
     /// socket. Passwords are also taken from KVCORE_COMPARE_PASSWORD_A and KVCORE_COMPARE_PASSWORD_B, or else from REDISCLI_AUTH.
@@ -69,19 +63,11 @@ pub struct Options {
     /// Exit with 0 even if some keys change too fast on both sides to be compared
     #[arg(long = "compare-allow-changing", requires = "compare", help_heading = HEADING)]
     pub(super) allows_changing: bool,
+
+    /// Do not compare the users and their passwords and permissions
+    #[arg(long = "compare-skip-users", requires = "compare", help_heading = HEADING)]
+    pub(super) skips_users: bool,
 }
-
-/// The files for TLS to one side.
-pub struct TlsFiles<'a> {
-    pub authorities: &'a Path,
-    /// The client's certificate, and its key.
-    pub identity: Option<(&'a Path, &'a Path)>,
-}
-
-pub(super) type MakeTls<'a> = dyn Fn(&TlsFiles<'_>) -> Result<Arc<ClientConfig>, String> + 'a;
-
-/// Takes the value out of a file as an editor has saved it.
-pub(super) type PlainValue = fn(&[u8]) -> Vec<u8>;
 
 impl Options {
     /// How side 0 or 1 is reached.
@@ -92,7 +78,7 @@ impl Options {
         if address.password.is_none() {
             let variables = [&format!("KVCORE_COMPARE_PASSWORD_{name}"), "REDISCLI_AUTH"];
             address.password = match file_of(&self.password_files, side) {
-                Some(file) => Some(plain_value(&read_password(file)?)),
+                Some(file) => Some(plain_value(&read_password("--compare-password-file", file)?)),
                 None => variables.into_iter().find_map(std::env::var_os).map(OsString::into_vec),
             };
         }
@@ -116,14 +102,4 @@ impl fmt::Debug for Options {
 
 fn file_of(files: &[PathBuf], side: usize) -> Option<&Path> {
     files.get(side).or(files.first()).map(PathBuf::as_path)
-}
-
-fn read_password(path: &Path) -> Result<Vec<u8>, Trouble> {
-    let fault = |why: String| format!("--compare-password-file {}: {why}", path.display());
-    let mut content = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(PASSWORD_BYTES_MAX + 1).read_to_end(&mut content));
-    if read.map_err(|error| fault(error.to_string()))? as u64 > PASSWORD_BYTES_MAX {
-        return Err(fault("it is too long for a password".to_owned()));
-    }
-    Ok(content)
 }

@@ -3,16 +3,14 @@
 //! Findings are printed as they come, so their number takes no memory. All that a server has said is printed as ASCII.
 
 use super::{Trouble, Verdict};
+use crate::terminal::{print, quoted};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::collections::HashSet;
 use std::hash::BuildHasher;
-use std::io::{self, Write};
 use std::time::Duration;
 
 /// Of the two sides.
 pub(crate) const NAMES: [&str; 2] = ["A", "B"];
-/// Longest name or error that is shown whole.
-const SHOWN_BYTES_MAX: usize = 256;
 /// SCAN may return a key twice. So many listed keys are remembered, in order to list them once.
 const REMEMBERED_MAX: usize = 100_000;
 
@@ -32,7 +30,8 @@ pub(crate) struct Report {
     scanned: [u64; 2],
     /// Listed keys, by `Kind`.
     listed: [u64; 3],
-    has_different_index: bool,
+    has_different_definition: bool,
+    has_compared_users: bool,
     /// Hashes of listed keys with their databases.
     remembered: HashSet<u64>,
 }
@@ -43,7 +42,14 @@ impl Report {
         let style = ProgressStyle::with_template("{wide_bar} {percent}% of {human_len} keys in A and B, {eta} left");
         let bar = ProgressBar::new(keys).with_style(style.expect("a valid template")).with_finish(ProgressFinish::AndClear);
         bar.enable_steady_tick(Duration::from_millis(200));
-        Report { bar, scanned: [0; 2], listed: [0; 3], has_different_index: false, remembered: HashSet::new() }
+        Report {
+            bar,
+            scanned: [0; 2],
+            listed: [0; 3],
+            has_different_definition: false,
+            has_compared_users: false,
+            remembered: HashSet::new(),
+        }
     }
 
     pub(crate) fn count_scanned(&mut self, side: usize, keys: usize) {
@@ -64,13 +70,18 @@ impl Report {
         self.bar.suspend(|| print(&format!("{word:<10} db{database} {}: {text}", quoted(key))))
     }
 
-    pub(crate) fn list_index(&mut self, name: &[u8], text: &str) -> Result<(), Trouble> {
-        self.has_different_index = true;
-        self.bar.suspend(|| print(&format!("different  index {}: {text}", quoted(name))))
+    /// `noun`: "index" or "user".
+    pub(crate) fn list_definition(&mut self, noun: &str, name: &[u8], text: &str) -> Result<(), Trouble> {
+        self.has_different_definition = true;
+        self.bar.suspend(|| print(&format!("different  {noun} {}: {text}", quoted(name))))
+    }
+
+    pub(crate) fn note_compared_users(&mut self) {
+        self.has_compared_users = true;
     }
 
     pub(crate) fn has_differences(&self) -> bool {
-        self.has_different_index || self.listed[Kind::Different as usize] > 0
+        self.has_different_definition || self.listed[Kind::Different as usize] > 0
     }
 
     /// Prints the summary.
@@ -83,39 +94,10 @@ impl Report {
             [0, _, 0] if allows_changing => (Verdict::Same, "A and B are the same, apart from keys that kept changing."),
             _ => (Verdict::Unknown, "No difference was found, but the listed keys could not be compared."),
         };
+        let users = if self.has_compared_users { "" } else { " Their users were not compared." };
         print(&format!(
-            "Keys: {a} in A, {b} in B; {different} different, {changing} changing, {unreadable} unreadable.\n{sentence}"
+            "Keys: {a} in A, {b} in B; {different} different, {changing} changing, {unreadable} unreadable.\n{sentence}{users}"
         ))?;
         Ok(verdict)
-    }
-}
-
-fn print(line: &str) -> Result<(), Trouble> {
-    writeln!(io::stdout(), "{line}").map_err(|error| format!("cannot write the result: {error}"))
-}
-
-/// Prints a line on standard error. If that fails, there is nobody to tell.
-pub(crate) fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
-}
-
-/// A name in quotes, as redis-cli reads it.
-pub(crate) fn quoted(name: &[u8]) -> String {
-    let (shown, rest) = shortened(name);
-    format!("\"{}\"{rest}", shown.escape_ascii())
-}
-
-/// A server's text without anything that a terminal would interpret.
-pub(crate) fn printable(text: impl AsRef<[u8]>) -> String {
-    let (shown, rest) = shortened(text.as_ref());
-    shown.escape_ascii().to_string().replace("\\'", "'") + &rest
-}
-
-/// The part that is shown, and a note if that is not all.
-fn shortened(bytes: &[u8]) -> (&[u8], String) {
-    if bytes.len() > SHOWN_BYTES_MAX {
-        (&bytes[..SHOWN_BYTES_MAX], format!("... ({} bytes)", bytes.len()))
-    } else {
-        (bytes, String::new())
     }
 }

@@ -1,11 +1,12 @@
 //! One of the two data sets: a server, or the nodes of a cluster. Sends each command to the node that has its key.
 
 use super::Trouble;
-use super::node::{Access, Command, Node};
-use super::report::{printable, say};
+use super::node::{Command, Node};
 use super::rounds::join_all;
 use super::topology::{Topology, slot_of};
+use crate::access::Access;
 use crate::client::Value;
+use crate::terminal::{printable, say};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -4,9 +4,9 @@
 //! and a group's `entries-read` and `lag`.
 
 use super::node::Command;
-use super::report::{printable, quoted};
 use super::values::{Found, Look, Slices, difference, malformed, same};
 use crate::client::Value;
+use crate::terminal::{printable, quoted};
 
 /// No range can begin after this id.
 const ID_MAX: &[u8] = b"18446744073709551615-18446744073709551615";

@@ -5,9 +5,10 @@
 
 use super::digest::hash;
 use super::node::Command;
-use super::report::{NAMES, quoted};
+use super::report::NAMES;
 use super::values::{Found, Look, Slices, Smallest, difference, exactly, malformed, numbers};
 use crate::client::Value;
+use crate::terminal::quoted;
 use std::collections::HashSet;
 
 /// Most fields of A that are remembered in order to count each once. A scan may return a field twice.

@@ -8,10 +8,11 @@ use super::digest::hash;
 use super::dumps::Extensions;
 use super::hyperloglog;
 use super::node::Command;
-use super::report::{NAMES, printable, quoted};
+use super::report::NAMES;
 use super::rounds::{Reservation, Rounds};
 use super::subkeys::{FIELDS, MEMBERS, Subkeys};
 use crate::client::Value;
+use crate::terminal::{printable, quoted};
 use std::hash::Hash;
 use std::time::Instant;
 

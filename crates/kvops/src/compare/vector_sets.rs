@@ -2,9 +2,10 @@
 
 use super::digest::hash;
 use super::node::Command;
-use super::report::{NAMES, quoted};
+use super::report::NAMES;
 use super::values::{Finding, Found, Look, Slices, difference, same};
 use crate::client::Value;
+use crate::terminal::quoted;
 
 impl Look<'_> {
     /// Both have as many elements, so they are the same if one has all of the other's.
