@@ -82,6 +82,9 @@ pub fn run() -> ExitCode {
                 tls::for_tool("compare", files)
             })
         }
+        Ok(Invocation::Traffic(options)) => {
+            kvops::traffic::run(&options, kvshard::words::split, kvconfig::plain_value, |files| tls::for_tool("record", files))
+        }
         Ok(Invocation::Archive(options)) => kvarchive::run(&options, |files| tls::for_tool("archive", files)),
         Ok(Invocation::Script(words)) => {
             let error = process::become_script(&words);

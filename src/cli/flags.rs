@@ -4,16 +4,16 @@
 //! ones are defined here to be shown.
 
 use crate::system::Role;
-use clap::builder::PossibleValuesParser;
-use clap::{Arg, ArgAction, ArgGroup, Args, Command, ValueEnum, ValueHint, value_parser};
+use clap::builder::{PossibleValuesParser, Resettable};
+use clap::{Arg, ArgAction, ArgGroup, Args, Command, Id, ValueEnum, ValueHint, value_parser};
 use clap_complete::Shell;
 use kvconfig::directive::Effect;
 use kvconfig::{Config, DIRECTIVES, Directive};
 use std::ffi::OsString;
 
 /// The flags that make the program do something other than serve. At most one of them may be given.
-pub(crate) const TOOLS: [&str; 8] =
-    ["check-system", "check-rdb", "check-aof", "merge-aof", "compare", "archive", "restore", "generate"];
+pub(crate) const TOOLS: [&str; 10] =
+    ["check-system", "check-rdb", "check-aof", "merge-aof", "compare", "record", "replay", "archive", "restore", "generate"];
 
 const DESCRIPTION: &str = "\
 A Redis-compatible, thread-per-core in-memory server on io_uring.
@@ -30,6 +30,8 @@ Examples:
   kvcore --sentinel sentinel.conf           start a Sentinel
   kvcore --check-system --role store
   kvcore --compare old.example:6379 new.example:6379
+  kvcore --record traffic.rec --from db.example:6379 --for 5m
+  kvcore --replay traffic.rec --data dump.rdb --beside redis-server
   kvcore --archive s3://bucket/shop --from db.example:6379
   kvcore --restore s3://bucket/shop --to latest --dir restored
   kvcore --check-aof --fix appendonlydir/appendonly.aof.manifest";
@@ -92,7 +94,15 @@ pub(crate) fn command() -> Command {
                 .requires("check-aof"),
             file("merge-aof", "Merge the segments that a stopped node's manifest lists, so that redis-server loads them"),
         ]);
-    kvarchive::Options::augment_args(kvops::compare::Options::augment_args(command))
+    let command = kvops::compare::Options::augment_args(command);
+    let command = kvops::traffic::Options::augment_args(command);
+    kvarchive::Options::augment_args(command)
+        // Two tools take --from.
+        .mut_arg("from", |from| {
+            let help = format!("{}. For --record, one server", from.get_help().cloned().unwrap_or_default());
+            from.help(help).requires(Resettable::<Id>::Reset).requires("follower")
+        })
+        .group(ArgGroup::new("follower").args(["archive", "record"]))
         .next_help_heading("About the program")
         .args([
             flag("generate", "Print the man page, or a shell's completions")
@@ -136,8 +146,8 @@ mod tests {
         let (command, page) = (command(), generate(Document::Man).replace("\\-", "-"));
         with_directives(command.clone()).debug_assert();
         let scripts = [Document::CompleteBash, Document::CompleteZsh, Document::CompleteFish].map(generate);
-        // A restore gives the hidden one to a process of its own.
-        let flags = command.get_arguments().filter(|flag| !flag.is_positional() && flag.get_long() != Some("keeper-of"));
+        // A restore and a replay give the hidden ones to processes of their own.
+        let flags = command.get_arguments().filter(|flag| !flag.is_positional() && !flag.is_hide_set());
         for flag in flags {
             let name = flag.get_long().unwrap();
             assert!(flag.get_help_heading().is_some() && page.contains(&format!("--{name}")), "{name}");

@@ -18,7 +18,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use clap::FromArgMatches;
-use kvops::compare;
+use kvops::{compare, traffic};
 use kvshard::Version;
 
 use crate::system::cpu_set::CpuSet;
@@ -63,6 +63,8 @@ pub(crate) enum Invocation {
     /// The manifest whose segments are to be merged.
     MergeAof(PathBuf),
     Compare(Box<compare::Options>),
+    /// `--record` or `--replay`.
+    Traffic(Box<traffic::Options>),
     /// `--archive` or `--restore`.
     Archive(Box<kvarchive::Options>),
     /// A Sentinel started this process to exec this script; see [`process::start_script`].
@@ -251,6 +253,12 @@ fn switches(program: &str, arguments: &[OsString]) -> Result<Invocation, Exit> {
     }
     if matches.contains_id("compare") {
         return Ok(Invocation::Compare(Box::new(compare::Options::from_arg_matches(&matches).map_err(refused)?)));
+    }
+    if matches.contains_id("record") || matches.contains_id("replay") {
+        let mut options = traffic::Options::from_arg_matches(&matches).map_err(refused)?;
+        options.from = matches.get_many::<String>("from").into_iter().flatten().cloned().collect();
+        options.cores = matches.get_one::<String>("cores").cloned();
+        return Ok(Invocation::Traffic(Box::new(options)));
     }
     if matches.contains_id("archive") || matches.contains_id("restore") {
         let mut options = kvarchive::Options::from_arg_matches(&matches).map_err(refused)?;

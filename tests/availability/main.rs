@@ -40,6 +40,7 @@ mod majority_members;
 mod newer_types;
 mod order;
 mod partition;
+mod replay;
 mod replication;
 mod resharding;
 mod restarted_primary;

@@ -9,6 +9,7 @@ pub mod compare;
 pub mod info;
 pub mod monitor;
 mod terminal;
+pub mod traffic;
 
 /// Why a tool cannot go on: a message for the user. What a server has said is escaped in it.
 type Trouble = String;

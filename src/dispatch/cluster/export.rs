@@ -225,8 +225,13 @@ impl Exporting {
         };
         let next = match (value, changes) {
             (Some(Value::Integer(_) | Value::Short(_) | Value::Compressed(_) | Value::Stored(_)) | None, _) | (_, None) => {
-                // The key is in the set of changed keys, so it will be copied again.
-                shard.journals.get(db, key).into_iter().for_each(|journal| journal.commands = None);
+                // The target has only some parts. A journal can break although its key has not changed, so the key is noted here.
+                if let Some(journal) = shard.journals.get(db, key) {
+                    journal.commands = None;
+                }
+                if let Some(export) = &mut shard.export {
+                    export.note(db, key);
+                }
                 None
             }
             (_, Some(1..)) if partly.snapshot.is_none() => return Some(partly.key),
@@ -374,5 +379,19 @@ mod tests {
             assert!(left.remove(&key) && exporting.keys.len() < 2 * SCANNED_KEYS);
         }
         assert!(left.is_empty());
+    }
+
+    /// A journal broke between two parts of a value that had not changed. The copy was given up, and the target kept half of it.
+    #[test]
+    fn a_copy_that_is_given_up_begins_again() {
+        let mut store = testing::store(&testing::view(Default::default()), &[]);
+        let shard = store.shard_mut().expect("nothing is away");
+        let key: DbKey = (0, b"large"[..].into());
+        shard.install(0, OwnedEntry::new(&key.1, NewValue::Integer(1), None));
+        shard.export = Some(Box::new(SlotExport::new([SlotId::of_key(&key.1)].into_iter(), shard.dbs().len())));
+        let mut exporting = Exporting::default();
+        let partly = PartialCopy { key: key.clone(), next: PartStart::Elements(Cursor::at(1)), snapshot: None };
+        exporting.write_part(shard, partly, &mut Commands::default());
+        assert_eq!(exporting.next_key(shard), Some(key));
     }
 }
