@@ -21,8 +21,6 @@ class Case:
     spans_slots: bool = False
     # The peers lack its commands.
     has_search: bool = False
-    # Requests after which a recording repeats.
-    cycle: int | None = None
 
 
 def strings() -> Iterator[Command]:
