@@ -41,6 +41,7 @@ mod newer_types;
 mod order;
 mod partition;
 mod password_change;
+mod replay;
 mod replication;
 mod resharding;
 mod restarted_primary;
