@@ -388,7 +388,7 @@ pub(crate) fn new_node(
         defrag: Default::default(),
         tiering: None,
         full_logs: Default::default(),
-        order: crate::exchange::commit::CommitOrder::new(cores),
+        order: crate::exchange::order::CommitOrder::new(cores),
     }
 }
 

@@ -21,7 +21,7 @@
 //! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
 //! detect data that follows lost bytes.
 //!
-//! **Windows.** The log notes where each window of the [order](crate::exchange::commit) ends, and reports the window when that much is
+//! **Windows.** The log notes where each window of the [order](crate::exchange::order) ends, and reports the window when that much is
 //! written. Without `always` a write also counts when it has failed, or when a sync has held it up for [`PATIENCE_MS`].
 //! What is acknowledged in this way dies with the process, so after [`UNWRITTEN_MAX`] the log is [overdue](Log::is_overdue), and
 //! writers wait.

@@ -52,7 +52,7 @@ pub(crate) struct Node {
     pub clients: Clients,
     pub pause: Pause,
     pub shutdown: Shutdown,
-    pub order: crate::exchange::commit::CommitOrder,
+    pub order: crate::exchange::order::CommitOrder,
     pub persistence: Persistence,
     pub replication: Replication,
     pub scripts: ScriptCache,

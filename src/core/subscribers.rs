@@ -1,5 +1,5 @@
 //! Delivers messages to a core's subscribers and monitors: in their order, and not before the changes behind them have a
-//! [place](crate::exchange::commit).
+//! [place](crate::exchange::order).
 
 use super::channels::may_get_events;
 use super::client::Special;

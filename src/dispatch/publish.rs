@@ -1,6 +1,6 @@
 //! Messages to subscribers and monitors on all cores.
 //!
-//! Their output waits for the [commit](crate::exchange::commit) like any other. A message is posted together with the place of the change
+//! Their output waits for the [commit](crate::exchange::order) like any other. A message is posted together with the place of the change
 //! that it tells of. Only what a running transaction publishes leaves earlier, and waits for a token.
 
 use super::mesh::Mesh;

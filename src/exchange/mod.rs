@@ -15,18 +15,18 @@
 //! | `newest` | | the cell for those, and for the catalog of indexes |
 //! | `search` | requests to other nodes | the gate at which MIGRATE waits for them |
 //! | `slots` | | which node of the cluster has which slot |
-//! | `commit` | | the one order of all changes, and how far it is committed |
+//! | `order` | | the one order of all changes, and how far it is committed |
 //! | `durability` | | logs of the cores, and what waits for them |
 //!
 //! Nothing here knows how a core, the coordinator or the executor works; all three import from here.
 
 pub(crate) mod backup;
-pub(crate) mod commit;
 pub(crate) mod coordinator;
 pub(crate) mod durability;
 pub(crate) mod functions;
 pub(crate) mod lost_replicas;
 pub(crate) mod newest;
+pub(crate) mod order;
 pub(crate) mod peers;
 pub(crate) mod persistence;
 pub(crate) mod phase;

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 /// Messages to [`Peers`](crate::peers::Peers), which handles them in the order of the queue. That is also the order of the replication stream.
 pub(crate) enum ToPeers {
-    /// A window of the [order](super::commit), for the replication stream. This message and all later ones are held until
+    /// A window of the [order](super::order), for the replication stream. This message and all later ones are held until
     /// `until` is over. `ends`: where each core's log ends with it. `awaited`: the window's
     /// last place, if replies wait until the replicas' sockets have it.
     Feed { commands: Vec<Encoded>, written: Vec<WrittenKeys>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
@@ -170,7 +170,7 @@ impl From<Position> for Resumption {
     }
 }
 
-/// A core has replies that wait for a majority; see [`commit`](crate::core::journal::commit).
+/// A core has replies that wait for a majority; see [`majority`](crate::core::journal::majority).
 pub(crate) struct Barrier {
     pub core: ShardId,
     pub ticket: u64,

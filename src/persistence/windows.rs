@@ -1,4 +1,4 @@
-//! How the segments of several cores note the windows of the [order](crate::exchange::commit), and which of them a crash has left valid.
+//! How the segments of several cores note the windows of the [order](crate::exchange::order), and which of them a crash has left valid.
 //!
 //! ```text
 //! #KV[<number>[ after <number>[ in <seq>]]    a window begins

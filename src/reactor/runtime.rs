@@ -4,7 +4,7 @@
 //! messages with other cores, writes the log, sends answers and output, then submits and sleeps until something happens.
 //! A long turn is cut into slices ([`mail`]).
 
-mod commit;
+mod awaiting_majority;
 mod links;
 mod mail;
 mod shutdown;
@@ -30,7 +30,7 @@ use crate::exchange::ConnectionId;
 use crate::observe::clock::SteadyMs;
 use crate::observe::watchdog::{self, Importance};
 use crate::observe::{clock, log};
-use commit::Uncommitted;
+use awaiting_majority::Uncommitted;
 use kvheap::Account;
 use slab::Slab;
 use std::collections::VecDeque;

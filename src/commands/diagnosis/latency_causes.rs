@@ -66,7 +66,8 @@ impl Evidence {
         let slow = [CallKind::Script, CallKind::Other, CallKind::Trivial].map(|kind| self.slow_calls(kind));
         let others = [self.slow_log(), self.slow_tier(), self.heavy_eviction(), self.spanning_commands(), self.hot_key()];
         let of_users = [self.evicting_user(), self.surge()];
-        let mut findings: Vec<_> = [self.running_script()].into_iter().chain(slow).chain(others).chain(of_users).flatten().collect();
+        let mut findings: Vec<_> =
+            [self.running_script()].into_iter().chain(slow).chain(others).chain(of_users).flatten().collect();
         findings.sort_by_key(|finding| finding.level);
         findings
     }

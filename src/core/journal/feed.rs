@@ -1,10 +1,10 @@
-//! A core's part of the next [place](crate::exchange::commit): its effects with their ranks, on their way to the order.
+//! A core's part of the next [place](crate::exchange::order): its effects with their ranks, on their way to the order.
 
 use super::Journal;
-use super::commit::count_uncommitted;
+use super::majority::count_uncommitted;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
-use crate::exchange::commit::{Marker, Notice, PlaceNeed, PlacePart};
+use crate::exchange::order::{Marker, Notice, PlaceNeed, PlacePart};
 use crate::exchange::peers::ToPeers;
 use kvheap::Account;
 use kvreplication::merge::{EffectRun, Rank, RankedEffects, RunKind};

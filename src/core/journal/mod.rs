@@ -1,15 +1,15 @@
-//! The way of a core's effects into the [one order](crate::exchange::commit) ([`feed`]), and from there into a log ([`windows`]).
-//! The journal also knows what waits for a majority ([`commit`]).
+//! The way of a core's effects into the [one order](crate::exchange::order) ([`feed`]), and from there into a log ([`windows`]).
+//! The journal also knows what waits for a majority ([`majority`]).
 
-pub(crate) mod commit;
 mod feed;
+pub(crate) mod majority;
 mod windows;
 
 use super::log::Log;
 use super::store::Store;
 use super::view::CoreView;
-use crate::exchange::commit::{Appended, LogTask, PlacePart};
 use crate::exchange::durability::Mark;
+use crate::exchange::order::{Appended, LogTask, PlacePart};
 use crate::exchange::peers::ToPeers;
 use crate::persistence::checkpoint::Checkpoint;
 use kvconfig::values::AppendFsync;
@@ -32,7 +32,7 @@ pub(crate) struct Journal {
     appended: Vec<Appended>,
     /// Empty, and kept for its memory.
     tasks: Vec<LogTask>,
-    pub tickets: commit::Tickets,
+    pub tickets: majority::Tickets,
 }
 
 impl Journal {

@@ -1,8 +1,8 @@
-//! A core's exchange with the [order](crate::exchange::commit): it delivers its parts, and encodes and logs the windows that these complete.
+//! A core's exchange with the [order](crate::exchange::order): it delivers its parts, and encodes and logs the windows that these complete.
 
 use super::Journal;
 use crate::core::view::CoreView;
-use crate::exchange::commit::{Appended, LogTask, Outlets};
+use crate::exchange::order::{Appended, LogTask, Outlets};
 use crate::persistence::checkpoint::PROMOTED;
 use crate::persistence::windows::Opening;
 use kvreplication::encoded::Encoded;

@@ -4,7 +4,7 @@
 //! reorder (behind replies of other cores) ─▶ buffer ─▶ queued ─▶ with the kernel
 //! ```
 //!
-//! Of the queue and the buffer, only a released prefix may leave. The rest waits until a [place](crate::exchange::commit) is committed.
+//! Of the queue and the buffer, only a released prefix may leave. The rest waits until a [place](crate::exchange::order) is committed.
 
 use super::meter::OutputMeter;
 use crate::core::reorder::{Reorder, ReplyPlace};

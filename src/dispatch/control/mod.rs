@@ -10,7 +10,7 @@ use crate::core::Core;
 use crate::core::view::conditions::INSTANCE_STATE_CHANGED;
 use crate::dispatch::pause::Pauses;
 use crate::dispatch::txn::Transactions;
-use crate::exchange::commit::Notice;
+use crate::exchange::order::Notice;
 use crate::exchange::peers::ToPeers;
 use crate::exchange::persistence::Saving;
 use crate::exchange::phase::Phase;

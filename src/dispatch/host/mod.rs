@@ -35,7 +35,7 @@ use crate::dispatch::upkeep::reclaim::Reclaimer;
 use crate::dispatch::upkeep::snapshot::CutStream;
 use crate::dispatch::upkeep::spill::Spiller;
 use crate::dispatch::{invalidate, upkeep};
-use crate::exchange::commit::Notice;
+use crate::exchange::order::Notice;
 use crate::observe::clock::SteadyMs;
 use kvshard::rope::Rope;
 use kvshard::{Error, Shard, ShardId};

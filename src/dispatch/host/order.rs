@@ -1,9 +1,9 @@
-//! The host's side of the [one order](crate::exchange::commit): the ranks of its work, its posts, and its parts of places.
+//! The host's side of the [one order](crate::exchange::order): the ranks of its work, its posts, and its parts of places.
 
 use super::Host;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::Placing;
-use crate::exchange::commit::{Marker, PlaceNeed};
+use crate::exchange::order::{Marker, PlaceNeed};
 use kvreplication::merge::{Rank, RunKind};
 
 #[derive(Default)]

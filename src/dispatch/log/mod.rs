@@ -1,4 +1,4 @@
-//! The append-only file as the dispatcher sees it, and the output that waits for a [commit](crate::exchange::commit).
+//! The append-only file as the dispatcher sees it, and the output that waits for a [commit](crate::exchange::order).
 //!
 //! A reply may show any change that has a place, so it leaves when the last such place is committed. Only the core with the socket
 //! holds anything back: answers and messages between cores leave at once, and no core blocks.

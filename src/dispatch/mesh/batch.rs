@@ -2,7 +2,7 @@
 //!
 //! An *op* is a whole command. A *fragment* is the shard's part of a transaction, or of a command on keys of several shards. A fragment
 //! cannot make another one fail, so no shard waits for another. A transaction is whole in the log and in the stream because all its
-//! fragments have one [place](crate::exchange::commit).
+//! fragments have one [place](crate::exchange::order).
 //!
 //! The origin core writes the work, and the shard the results. The two are in different buffers, so that a cache line changes cores once.
 

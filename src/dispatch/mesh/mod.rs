@@ -5,7 +5,7 @@
 //!
 //! **The order of all work** comes from posting. A post locks all its mailboxes, in the order of the cores, before it unlocks the
 //! first. Two posts thus have the same order in all mailboxes that they share, and no core can read its part of a post before all
-//! other parts are in place. Under these locks a post takes its number and, if it needs one, its [place](crate::exchange::commit).
+//! other parts are in place. Under these locks a post takes its number and, if it needs one, its [place](crate::exchange::order).
 //!
 //! **Limits.** A core has at most [`IN_FLIGHT_BYTES_MAX`] of commands under way, and [`UNCONSUMED_BYTES_MAX`] of replies towards
 //! each other core, plus one command or reply.
@@ -26,7 +26,7 @@ use crate::core::connection::Connection;
 use crate::core::counters::MeshCounters;
 use crate::dispatch::outlook::Outlook;
 use crate::exchange::ConnectionId;
-use crate::exchange::commit::{CommitOrder, Marker, PlaceNeed};
+use crate::exchange::order::{CommitOrder, Marker, PlaceNeed};
 use crate::reactor::Wake;
 use kvheap::{Account, budget};
 use kvshard::ShardId;

@@ -20,7 +20,7 @@ use crate::dispatch::queue::backoff_nanos;
 use crate::dispatch::script::ScriptRunner;
 use crate::dispatch::workspace::Workspace;
 use crate::exchange::ConnectionId;
-use crate::exchange::commit::PlaceNeed;
+use crate::exchange::order::PlaceNeed;
 use kvreplication::merge::Rank;
 use kvshard::keyspace::KeyHasher;
 use kvshard::keyspace::links::LinkedKey;

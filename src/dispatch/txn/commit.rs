@@ -1,11 +1,11 @@
 //! The end of a transaction that holds locks: its effects are logged and replicated, its keys released, its clients answered.
 //!
-//! The releases leave in one post, whose [place](crate::exchange::commit) the effects take. Each shard unlocks
+//! The releases leave in one post, whose [place](crate::exchange::order) the effects take. Each shard unlocks
 //! the keys at once. The origin core answers when it finds its own message of that post: the clients' next commands then
 //! come behind the transaction, and the replies wait for its place.
 
 use super::{Transaction, Transactions};
-use crate::core::journal::commit::count_uncommitted;
+use crate::core::journal::majority::count_uncommitted;
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::{Answer, Event, MeshRequest};
 use crate::dispatch::mesh::pending::{Caller, PendingId};

@@ -7,7 +7,7 @@ use super::{OUTPUTS_MAX, Runtime, perform};
 use crate::core::io_queue::Io;
 use crate::dispatch::host::Host;
 use crate::dispatch::upkeep::evict;
-use crate::exchange::commit::PlaceNeed;
+use crate::exchange::order::PlaceNeed;
 use crate::reactor::Kernel;
 use crate::reactor::idle::Purpose;
 use crate::wait;

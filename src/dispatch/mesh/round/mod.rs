@@ -16,7 +16,7 @@ use super::replies::Origin;
 use crate::core::registry::Registered;
 use crate::core::view::CoreView;
 use crate::dispatch::keys::{self, KeyHint, MAY_WRITE, Target};
-use crate::exchange::commit::PlaceNeed;
+use crate::exchange::order::PlaceNeed;
 use crate::observe::clock::wall_ms;
 use kvheap::Account;
 use kvreplication::merge::Rank;

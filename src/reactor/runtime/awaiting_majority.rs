@@ -1,4 +1,4 @@
-//! Output that waits for a majority: see [`commit`](crate::core::journal::commit). To its connection it is a send in flight.
+//! Output that waits for a majority: see [`majority`](crate::core::journal::majority). To its connection it is a send in flight.
 
 use super::{OUTPUTS_MAX, Runtime, is_of};
 use crate::exchange::ConnectionId;
