@@ -62,15 +62,25 @@ def difference(ratio: float) -> str:
     return f"{abs(ratio - 1) * 100:.0f} % {'less' if ratio < 1 else 'more'}"
 
 
-def caveats(record: records.Record) -> str:
-    """What the second core does in all rows of perf/deployed, also in those that no peer can run."""
-    rows = record["results"].values()
+def setting(used: list[records.Record], peers: list[str]) -> str:
+    """On what the figures were measured, and beside what."""
+    machines = " and ".join(dict.fromkeys(records.hardware(record) for record in used))
+    return (
+        f"kvcore with two cores was [measured](docs/performance.md) beside {' and '.join(peers)}, on a machine that also ran the client ({machines}).\n"
+        "Each workload is compared with the better of those two servers.\n"
+    )
+
+
+def with_pipelines(rates: Comparison) -> str:
+    """From perf/deployed. What the second core does counts all rows, also those that no peer can run."""
+    rows = rates.record["results"].values()
     gain = statistics.geometric_mean(row["node"]["per_second"] / row["one"]["per_second"] for row in rows)
     merged = sum(row["node"]["merged"] for row in rows)
     return (
-        f"In that benchmark the second core {'costs' if gain < 1 else 'adds'} {abs(gain - 1) * 100:.0f} %, "
+        f"- **With pipelines, kvcore serves {rates.means()[0]:.2f} times as many requests a second**, on average (at worst {rates.worst[0]:.2f} times).\n"
+        "  Each server had the append-only file (AOF) on, and a stand-in replica that discards what it receives.\n"
+        f"  On two cores kvcore is {abs(gain - 1) * 100:.0f} % {'slower' if gain < 1 else 'faster'} here than on one, "
         f"and {merged} of the {len(rows)} workloads [run their commands on one core](docs/cores.md#merged-shards).\n"
-        "The client shares the two CPUs, and the replica only drains the stream.\n"
     )
 
 
@@ -85,17 +95,15 @@ def without_pipelines(record: records.Record) -> str:
     (crowd,) = (samples for name, samples in rows.items() if name.startswith("500 clients"))
     latency = ratio(record["results"]["crowd"]["99th percentile, µs"])
     return (
-        f"Without pipelines, a request of 500 clients takes {ratio(crowd):.2f} times their CPU, and its 99th percentile of latency at half load "
-        f"is {latency:.2f} times theirs.\n"
-        f"On two cores, the {len(ratios)} light workloads take {min(ratios):.2f} to {max(ratios):.2f} times their CPU.\n"
+        f"- **Without pipelines, a request takes {min(ratios):.2f} to {max(ratios):.2f} times as much CPU**, in {len(ratios)} light workloads.\n"
+        f"  With 500 clients it takes {ratio(crowd):.2f} times as much, and the 99th percentile of latency at half load is {latency:.2f} times as long.\n"
     )
 
 
 def claims(rates: Comparison, sizes: Comparison, everyday: records.Record) -> str:
     return (
-        f"With an append-only file and a replica, two cores serve on average **{rates.means()[0]:.2f} times** the pipelined requests of Redis or Valkey,\n"
-        f"whichever is faster (at worst {rates.worst[0]:.2f} times).\n"
-        f"{caveats(rates.record)}"
+        f"{setting([rates.record, everyday, sizes.record], servers(sizes.record)[1:])}\n"
+        f"{with_pipelines(rates)}"
         f"{without_pipelines(everyday)}"
-        f"The same data takes **{difference(sizes.means()[0])} memory** (at worst {difference(sizes.worst[0])}).\n"
+        f"- **The same data takes {difference(sizes.means()[0])} memory**, on average (at worst {difference(sizes.worst[0])}).\n"
     )

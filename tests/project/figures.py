@@ -63,6 +63,19 @@ class Manual(unittest.TestCase):
     def test_the_pages_and_the_plot_are_what_the_records_give(self):
         self.manual("--check")
 
+    def test_the_headline_names_the_machines_and_servers_of_its_records(self):
+        for name, change in {
+            "everyday": lambda record: record["machine"].update(cpu="Other CPU", usable_cpus=4),
+            "memory": lambda record: record["results"]["peers"].update(valkey="Valkey server v=12.3.4"),
+        }.items():
+            path = self.root / f"perf/results/{name}.json"
+            record = json.loads(path.read_text())
+            change(record)
+            path.write_text(json.dumps(record))
+        self.manual("--stored")
+        headline = (self.root / "README.md").read_text().partition("<!-- measured: headline -->")[2].partition("<!-- end -->")[0]
+        self.assertRegex(headline, r"beside Redis \d+\.\d+ and Valkey 12\.3, .*CPUs and Other CPU, 4 CPUs")
+
     def test_each_record_has_a_section_that_can_rank_it(self):
         lines = subprocess.check_output([sys.executable, "-c", RANK_ALL], cwd=self.root / "perf", text=True).splitlines()
         self.assertEqual({line.split()[0] for line in lines}, {path.stem for path in self.root.glob("perf/results/*.json")})
@@ -84,7 +97,7 @@ class Manual(unittest.TestCase):
     def test_the_median_run_is_published_whole(self):
         # The median run is neither the first, the middle nor the last in time, and has the worst cell.
         self.measure([[6, 6], [1, 16], [2, 2], [8, 8], [3, 3]], "--runs", "5")
-        page = (self.root / "docs/tiering.md").read_text()
+        page = (self.root / "docs/performance-features.md").read_text()
         self.assertIn("| first | 1 |\n| second | 16 |\n\nMedian of 5 runs", page)
         self.assertIn(f"commit {self.git('rev-parse', '--short=8', 'HEAD~')}", page)
         self.assertNotIn('"/', (self.root / "perf/results/tiering-space.json").read_text())
@@ -93,7 +106,7 @@ class Manual(unittest.TestCase):
         output = self.measure([[1, 1], [2, 2]], "filters-cpu", code=1)
         self.assertRegex(output, "filters-cpu .* SKIPPED, needs --with redisbloom=PATH")
         self.assertRegex(output, "FAILED.*tiering-space")
-        self.assert_unchanged("docs/tiering.md", "docs/filters.md", "perf/results/tiering-space.json")
+        self.assert_unchanged("docs/performance-features.md", "perf/results/tiering-space.json")
 
     def test_too_few_runs_and_a_build_of_unknown_origin_are_refused(self):
         self.assertIn("at least 3", self.manual("--list", "--runs", "1", code=2))

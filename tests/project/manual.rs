@@ -1,4 +1,4 @@
-//! The manual: the commands of its pages print what the pages show, every link leads somewhere, and the README is short.
+//! The manual: the commands of its pages print what the pages show, every link leads somewhere, and the contents list every page.
 //!
 //! `crates/kvconfig/src/reference.rs` holds `docs/configuration.md` current.
 
@@ -14,6 +14,11 @@ use crate::harness::following::{REDIS, TWO, caught_up};
 use crate::harness::{Server, free_port, kvcore_path, wait_until};
 
 const README_WORDS_MAX: usize = 900;
+
+/// The parts of `docs/README.md`, in their order. The first `READ_PARTS` are read from end to end, and the others are looked up.
+const PARTS: [&str; 6] = ["Start", "Move", "Operate", "Data", "Reference", "Internals"];
+const READ_PARTS: usize = 4;
+const READ_WORDS_MAX: usize = 36_000;
 
 /// The ports of `first-steps.md`: the node's, which stands in its file, and the replica's.
 const PAGE_PORTS: [&str; 2] = ["7000", "7001"];
@@ -110,6 +115,11 @@ fn first_steps_print_what_the_page_shows() {
 }
 
 #[test]
+fn a_snapshot_is_backed_up_and_restored_as_the_page_shows() {
+    follow("docs/backups.md", 9, &[], answers_ping);
+}
+
+#[test]
 fn the_first_document_prints_what_the_page_shows() {
     follow("docs/json.md", 7, &[], answers_ping);
 }
@@ -190,7 +200,7 @@ fn prose(page: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The anchors that GitHub gives the page's headings. A repeated heading gets a number.
+/// The anchors that GitHub gives the page's headings, and those that it keeps for moved sections. A repeated heading gets a number.
 fn anchors(page: &str) -> BTreeSet<String> {
     let mut seen = BTreeMap::new();
     let headings = prose(page).filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
@@ -199,7 +209,8 @@ fn anchors(page: &str) -> BTreeSet<String> {
         let earlier = *seen.entry(kept.clone()).and_modify(|count| *count += 1).or_insert(0);
         if earlier == 0 { kept } else { format!("{kept}-{earlier}") }
     };
-    headings.map(anchor).collect()
+    let kept = prose(page).flat_map(|line| line.split("<a id=\"").skip(1)).filter_map(|rest| rest.split_once('"'));
+    headings.map(anchor).chain(kept.map(|(id, _)| id.to_owned())).collect()
 }
 
 /// The targets of the page's links, without those to other sites.
@@ -229,27 +240,55 @@ fn every_link_leads_somewhere() {
 
 #[test]
 fn broken_links_are_noticed() {
-    let page = "# The `#KV` lines\n[a](x.md#y) `[b](code)` [`c`](#z) [d](https://example.org)\n```\n# no heading\n[e](block)\n```\n## A\n## A";
+    let page = "# The `#KV` lines\n[a](x.md#y) `[b](code)` [`c`](#z) [d](https://example.org)\n```\n# no heading\n[e](block)\n```\n## A\n## A\n<a id=\"b\"></a>";
     assert_eq!(links(page), ["x.md#y", "#z"]);
-    assert_eq!(anchors(page), BTreeSet::from(["the-kv-lines", "a", "a-1"].map(String::from)));
+    assert_eq!(anchors(page), BTreeSet::from(["the-kv-lines", "a", "a-1", "b"].map(String::from)));
     let readme = root().join("README.md");
     assert!(leads_somewhere(&readme, "#kvcore"));
     assert!(!leads_somewhere(&readme, "#no-such-heading"));
     assert!(!leads_somewhere(&readme, "docs/no-such-page.md"));
 }
 
-// ---- the README ----
+// ---- the README and the contents ----
+
+/// Each part of the manual's contents, with the pages in `docs/` that it lists.
+fn parts() -> Vec<(String, Vec<String>)> {
+    let part = |text: &str| {
+        let name = text.lines().next().expect("a heading").to_owned();
+        (name, links(text).into_iter().filter(|link| !link.contains('/')).collect())
+    };
+    read("docs/README.md").split("\n## ").skip(1).map(part).collect()
+}
 
 #[test]
-fn the_readme_is_short_and_lists_every_page() {
+fn the_readme_is_short_and_leads_to_each_part() {
     let readme = read("README.md");
     let words = readme.split_whitespace().count();
     assert!(words < README_WORDS_MAX, "the README has {words} words: move details to docs/");
-    let links = links(&readme);
-    for entry in fs::read_dir(root().join("docs")).expect("the manual") {
-        let page = format!("docs/{}", entry.expect("an entry").file_name().to_string_lossy());
-        assert!(!page.ends_with(".md") || links.contains(&page), "the README does not link to {page}");
+    assert!(links(&readme).contains(&"docs/README.md".to_owned()), "the README does not link to the contents");
+    for part in PARTS {
+        assert!(readme.contains(&format!("\n| {part} | [")), "the README has no row for {part}");
     }
+}
+
+#[test]
+fn the_contents_list_every_page_once() {
+    let parts = parts();
+    assert_eq!(parts.iter().map(|(name, _)| name).collect::<Vec<_>>(), PARTS);
+    for entry in fs::read_dir(root().join("docs")).expect("the manual") {
+        let page = entry.expect("an entry").file_name().to_string_lossy().into_owned();
+        if page.ends_with(".md") && page != "README.md" {
+            let count = parts.iter().flat_map(|(_, pages)| pages).filter(|listed| **listed == page).count();
+            assert_eq!(count, 1, "how often docs/README.md lists {page}");
+        }
+    }
+}
+
+#[test]
+fn the_parts_that_people_read_are_short() {
+    let pages = parts().into_iter().take(READ_PARTS).flat_map(|(_, pages)| pages);
+    let words: usize = pages.map(|page| read(Path::new("docs").join(page)).split_whitespace().count()).sum();
+    assert!(words < READ_WORDS_MAX, "they have {words} words: move what is looked up to Reference");
 }
 
 #[test]
