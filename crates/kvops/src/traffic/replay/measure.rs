@@ -29,6 +29,8 @@ use tokio::task::JoinSet;
 /// Most batches that have been handed out and not answered. A long one counts once for each [`WINDOW_UNIT_BYTES`].
 pub(super) const WINDOW: u32 = 1024;
 const WINDOW_UNIT_BYTES: usize = 16 << 10;
+/// Most batches at full speed. Clients that connect for each command are always free, and would all connect at once.
+const FAST_BATCHES_MAX: usize = 64;
 
 /// A batch, with its place in the window and, at full speed, its client's turn.
 struct Job {
@@ -117,7 +119,8 @@ impl Lane {
             drop(take(window, WINDOW).await);
         }
         let turn = if pace == Pace::Fast { Some(take(&self.turn, 1).await) } else { None };
-        let place = take(window, (1 + batch.bytes / WINDOW_UNIT_BYTES).min(WINDOW as usize) as u32).await;
+        let least = if pace == Pace::Fast { WINDOW as usize / FAST_BATCHES_MAX } else { 1 };
+        let place = take(window, (least + batch.bytes / WINDOW_UNIT_BYTES).min(WINDOW as usize) as u32).await;
         self.blocking.update(|count| count + usize::from(batch.calls.last().is_some_and(|call| call.kind == Kind::Blocking)));
         let _its_task_tells_why = self.jobs.send(Job { batch, ticket, permits: (place, turn) });
     }
