@@ -24,6 +24,7 @@ fn read_only() -> Value {
 
 #[test]
 fn info_has_the_fields_of_redis_in_their_order() {
+    const REASON: &str = "kvcore_master_link_error";
     let alone = [TWO, REDIS].map(|program| Server::following(program, &[]));
     assert_eq!(field_names(&alone[0]), field_names(&alone[1]), "of a primary that never had a replica");
     assert_eq!(alone[0].info("repl_backlog_active"), "0");
@@ -46,7 +47,11 @@ fn info_has_the_fields_of_redis_in_their_order() {
     drop((primary, redis_primary));
     let (server, redis) = (&replica, &redis_replica);
     wait_until("the link is down", || server.info("master_link_status") == "down" && redis.info("master_link_status") == "down");
-    assert_eq!(field_names(server), field_names(redis));
+    wait_until("an attempt to connect has failed", || field_names(server).iter().any(|name| name == REASON));
+    let mut expected = field_names(redis);
+    let at = expected.iter().position(|name| name == "slave_priority").unwrap();
+    expected.insert(at, REASON.to_owned());
+    assert_eq!(field_names(server), expected);
     assert_eq!(server.info("master_last_io_seconds_ago"), redis.info("master_last_io_seconds_ago"));
     server.stand_alone();
     redis.stand_alone();

@@ -198,8 +198,9 @@ pub(crate) fn run_outline(reference: Program, groups: &[(usize, Group)], absent:
         wanted.retain(|name| seen.contains(name) || !absent.excuse(name));
         let missing: Vec<_> = wanted.iter().filter(|name| !seen.contains(name)).collect();
         assert!(missing.is_empty(), "{request} lacks {missing:?}");
-        let is_heading =
-            |name: &&String| name.matches(' ').count() == 1 && !["# Cores", "# Search", "# Tiering"].contains(&name.as_str());
+        let is_heading = |name: &&String| {
+            name.matches(' ').count() == 1 && !["# Cores", "# Search", "# Tiering", "# Userstats"].contains(&name.as_str())
+        };
         assert_eq!(Vec::from_iter(seen.iter().filter(is_heading)), Vec::from_iter(wanted.iter().filter(is_heading)), "{request}");
     }
 }

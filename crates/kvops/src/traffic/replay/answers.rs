@@ -164,7 +164,7 @@ impl<'a> Referee<'a> {
             if self.scripts.len() < SCRIPTS_MAX {
                 self.scripts.insert(hash, variation);
             }
-            return Some(variation).filter(|_| !is(words, 0, "script"));
+            return (!is(words, 0, "script")).then_some(variation);
         }
         if is(words, 0, "function") && is(words, 1, "load") {
             self.read_library(words.last()?);
