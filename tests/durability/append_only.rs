@@ -62,6 +62,10 @@ fn a_huge_value_is_in_the_log_when_it_is_acknowledged() {
         drop(replica);
         // One key of each core.
         for key in ["a", "b"] {
+            // A reply waits only briefly for a write that meets the sync of earlier ones.
+            if policy == "everysec" {
+                assert_eq!(server.client().run("WAITAOF 1 0 0").items()[0], Value::Integer(1));
+            }
             assert_eq!(restore(&mut server.client(), key), Value::ok());
             server.kill();
             server.start_again();

@@ -370,12 +370,13 @@ fn info_persistence_has_redis_s_fields_in_its_order() {
         let text = server.client().run("INFO persistence").text();
         text.lines().map(|line| line.split(':').next().unwrap_or("").to_owned()).collect::<Vec<_>>()
     };
-    // Two are of Redis 8.
+    // Two are of Redis 8, and the last is kvcore's own.
     let mut expected = fields(Program::Redis);
     let before = expected.iter().position(|name| name == "rdb_saves").expect("a field");
     expected.insert(before + 1, "rdb_saves_consecutive_failures".to_owned());
     let last = expected.iter().position(|name| name == "module_fork_last_cow_size").expect("a field");
     expected.insert(last + 1, "backup_in_progress".to_owned());
+    expected.insert(last + 2, "kvcore_snapshot_time".to_owned());
     assert_eq!(fields(Program::Kvcore { cores: 2 }), expected);
 }
 
@@ -487,6 +488,9 @@ fn ends_are_redis_s_ends() {
             let mut ours = ending(Program::Kvcore { cores }, options, end);
             // Redis does not wait for its child's end, and so does not log it.
             ours.1.retain(|line| !line.contains("terminated by signal") && !line.contains("Saving was given up"));
+            let audited =
+                ours.1.extract_if(.., |line| line.starts_with("Audit: ")).filter(|line| line.contains("SHUTDOWN")).count();
+            assert_eq!(audited, usize::from(what.starts_with("SHUTDOWN")), "{what} with {options:?}, {cores} cores");
             let mut theirs = theirs.clone();
             // Redis always has a pid file.
             if !options.contains(&"--pidfile") {
