@@ -114,12 +114,7 @@ impl Client {
 
     /// Adds a command to the pipeline, which the next [`Client::reply`] sends.
     pub fn queue(&mut self, words: &[impl AsRef<[u8]>]) {
-        self.queued.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-        for word in words.iter().map(AsRef::as_ref) {
-            [format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"]
-                .iter()
-                .for_each(|part| self.queued.extend_from_slice(part));
-        }
+        encode(words, &mut self.queued);
     }
 
     /// Sends the queued commands, and reads the next reply.
@@ -188,6 +183,16 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>
 /// Sockets and timers for the thread that blocks on it.
 pub fn new_runtime() -> io::Result<Runtime> {
     runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// Appends a command in RESP.
+pub(crate) fn encode(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
+    let _never_fails = io::Write::write_fmt(out, format_args!("*{}\r\n", words.len()));
+    for word in words.iter().map(AsRef::as_ref) {
+        let _never_fails = io::Write::write_fmt(out, format_args!("${}\r\n", word.len()));
+        out.extend_from_slice(word);
+        out.extend_from_slice(b"\r\n");
+    }
 }
 
 #[cfg(test)]

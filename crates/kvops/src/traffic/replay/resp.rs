@@ -6,7 +6,7 @@
 use crate::terminal::printable;
 use crate::traffic::command::number;
 use bytes::{Bytes, BytesMut};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 
 /// Most aggregates inside each other that are built. A deeper reply is taken as one string.
 const DEPTH_MAX: usize = 64;
@@ -90,16 +90,6 @@ pub(super) fn first_string(frame: &[u8]) -> Option<&[u8]> {
 
 pub(super) fn is_error(frame: &[u8]) -> bool {
     matches!(frame.first(), Some(b'-' | b'!'))
-}
-
-/// Appends a command.
-pub(super) fn encode(words: &[impl AsRef<[u8]>], out: &mut Vec<u8>) {
-    let _never_fails = write!(out, "*{}\r\n", words.len());
-    for word in words.iter().map(AsRef::as_ref) {
-        let _never_fails = write!(out, "${}\r\n", word.len());
-        out.extend_from_slice(word);
-        out.extend_from_slice(b"\r\n");
-    }
 }
 
 impl Reply {

@@ -4,7 +4,7 @@ use super::cursors::Cursors;
 use super::plan::{Call, Kind};
 use super::resp::{self, Framer, Reply};
 use super::server::{PATIENCE, Server};
-use crate::client::within;
+use crate::client::{encode, within};
 use bytes::Bytes;
 use futures_lite::future::poll_once;
 use std::io::{self, ErrorKind};
@@ -45,8 +45,8 @@ impl Session {
             is_resp3: false,
         };
         let mut greeting = Vec::new();
-        resp::encode(&["AUTH", server.password()], &mut greeting);
-        resp::encode(&["CLIENT", "ID"], &mut greeting);
+        encode(&["AUTH", server.password()], &mut greeting);
+        encode(&["CLIENT", "ID"], &mut greeting);
         session.stream.write_all(&greeting).await?;
         for _ in 0..2 {
             let reply = Reply::of(&within(PATIENCE, session.frame()).await?);
@@ -61,9 +61,9 @@ impl Session {
     pub(super) async fn send(&mut self, calls: &[Call]) -> io::Result<()> {
         let mut bytes = Vec::new();
         for call in calls {
-            resp::encode(&self.cursors.apply(call), &mut bytes);
+            encode(&self.cursors.apply(call), &mut bytes);
             if call.kind == Kind::Subscription {
-                resp::encode(&["PING", END_OF_SUBSCRIPTION], &mut bytes);
+                encode(&["PING", END_OF_SUBSCRIPTION], &mut bytes);
             }
         }
         within(PATIENCE, self.stream.write_all(&bytes)).await
