@@ -5,14 +5,14 @@
 //! commands, and once for a send.
 //!
 //! The sums of the present second are in a small table that is indexed by the user's id, so a turn to another user costs no hash
-//! lookup. They move into a map once a second, or when two users need one place. Deleted users are forgotten.
+//! lookup. They move into a map once a second, or when two users need one bucket. Deleted users are forgotten.
 
 use crate::acl::{UserId, Users};
 use hashbrown::HashMap;
 use kvheap::Account;
 
-/// Users that were created one after another share no place, up to this number.
-const PLACES: usize = 256;
+/// Users that were created one after another share no bucket, up to this number.
+const BUCKETS: usize = 256;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Usage {
@@ -46,8 +46,8 @@ pub(crate) struct Ledger {
     charged: UserId,
     /// The core's totals when the charged user was last given its part.
     settled: Totals,
-    /// The present period's sums, and those that have had to leave their place.
-    places: Box<[(UserId, Usage); PLACES]>,
+    /// The present period's sums, and those that have had to leave their bucket.
+    buckets: Box<[(UserId, Usage); BUCKETS]>,
     displaced: UsageByUser,
     /// The sums of the periods before.
     earlier: UsageByUser,
@@ -79,7 +79,7 @@ impl Default for Ledger {
         Ledger {
             charged: UserId::NOBODY,
             settled: Totals::default(),
-            places: Box::new([Default::default(); PLACES]),
+            buckets: Box::new([Default::default(); BUCKETS]),
             displaced: HashMap::new(),
             earlier: HashMap::new(),
         }
@@ -95,11 +95,11 @@ impl Ledger {
     /// The user's sums of the present period.
     #[inline(always)]
     pub(crate) fn of(&mut self, user: UserId) -> &mut Usage {
-        let place = &mut self.places[user.0 as usize % PLACES];
-        if place.0 != user {
-            displace(std::mem::replace(place, (user, Usage::default())), &mut self.displaced);
+        let bucket = &mut self.buckets[user.0 as usize % BUCKETS];
+        if bucket.0 != user {
+            displace(std::mem::replace(bucket, (user, Usage::default())), &mut self.displaced);
         }
-        &mut place.1
+        &mut bucket.1
     }
 
     /// Gives the charged user the growth of the totals, and charges `next` from now on.
@@ -117,8 +117,8 @@ impl Ledger {
     pub(super) fn end_period(&mut self, users: &Users) -> UsageByUser {
         let _account = Account::Other.enter();
         let mut period = std::mem::take(&mut self.displaced);
-        for place in self.places.iter_mut() {
-            displace(std::mem::take(place), &mut period);
+        for bucket in self.buckets.iter_mut() {
+            displace(std::mem::take(bucket), &mut period);
         }
         for (user, usage) in &mut period {
             self.earlier.entry(*user).or_default().add(usage);
@@ -135,7 +135,7 @@ impl Ledger {
     /// The sums since the start, or since CONFIG RESETSTAT. Call this after [`Ledger::settle`].
     pub(super) fn sums(&self) -> UsageByUser {
         let mut sums = self.earlier.clone();
-        for part in self.places.iter().copied().chain(self.displaced.iter().map(|(user, usage)| (*user, *usage))) {
+        for part in self.buckets.iter().copied().chain(self.displaced.iter().map(|(user, usage)| (*user, *usage))) {
             displace(part, &mut sums);
         }
         for usage in sums.values_mut() {
@@ -164,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn users_that_share_a_place_keep_their_sums() {
-        let pair = [UserId(3), UserId(3 + PLACES as u64)];
+    fn users_that_share_a_bucket_keep_their_sums() {
+        let pair = [UserId(3), UserId(3 + BUCKETS as u64)];
         let mut ledger = Ledger::default();
         let mut total = 0;
         for turn in 0..10 {
