@@ -335,6 +335,7 @@ fn synchronizations_and_a_failover_are_events_on_both_sides() {
     shows(of_new, "events", &format!("The replica {at_old} is online."));
     old.kill();
     shows(of_new, "events", &format!("The replica {at_old} has disconnected."));
+    shows(of_new, "verdict", "A replica is missing");
 
     ok(&mut new.client(), "ACL SETUSER nobody on >word");
     assert!(!section(&get(of_new, "/", &[&basic("nobody:word")]).body, "events").contains(&at_old));
