@@ -182,10 +182,9 @@ impl Life {
         if thread < self.cores {
             self.wakes[thread].take_rung();
             WORKED.set(self.worked[thread].0);
-        } else {
-            // Cores open no files.
-            coroutines::enter(&self.folder);
         }
+        // A core too may write nodes.conf, when it takes a step of the peers thread.
+        coroutines::enter(&self.folder);
         let oracle = if self.is_traced { None } else { trace::set(None) };
         story::acts(Some(self.first_actor + thread));
         self.threads[thread].run();
