@@ -24,13 +24,25 @@ impl<T: Transport> Peers<T> {
     pub(super) fn step_cluster(&mut self, act: impl FnOnce(&mut Cluster, i64)) {
         let progress = self.progress();
         let Some(member) = &mut self.cluster else { return };
+        let (epoch, _) = member.machine().claim();
         let outputs = member.step(progress, |machine| act(machine, self.context.now));
-        if outputs.iter().any(|output| matches!(output, Output::Map(_) | Output::DropKeys(_))) {
+        let changes_slots = outputs.iter().any(|output| matches!(output, Output::Map(_) | Output::DropKeys(_)));
+        if changes_slots {
             self.leave_former_shard();
             self.note_slots();
+        }
+        let mut outputs = outputs.into_iter().peekable();
+        if let Some(save) = outputs.next_if(|output| matches!(output, Output::Save { .. })) {
+            self.perform_for_cluster(save);
+        }
+        if changes_slots {
+            // A replica that heard only that slots are no longer disposable would keep their keys, without owning the slots.
+            self.announce_claim(epoch);
             self.announce_moves(false);
         }
-        outputs.into_iter().for_each(|output| self.perform_for_cluster(output));
+        for output in outputs {
+            self.perform_for_cluster(output);
+        }
         self.advance_search();
     }
 
@@ -64,7 +76,7 @@ impl<T: Transport> Peers<T> {
     fn announce_claim(&mut self, before: u64) {
         let Some(member) = self.cluster.as_ref().filter(|_| !self.machine.endpoint().is_replica()) else { return };
         let (epoch, slots) = member.machine().claim();
-        if epoch > before && self.machine.endpoint().primary().has_only_own_kind() {
+        if epoch > before && !self.majority.is_in_group() && self.machine.endpoint().primary().has_only_own_kind() {
             let id = member.id();
             let slots = slots.clone();
             self.announce(&["CLAIM", &id, &epoch.to_string()], &slots);
@@ -130,7 +142,6 @@ impl<T: Transport> Peers<T> {
         let ClusterQuestion { request, args, resp3, known } = question;
         let question = Question { args: args.args(), known };
         let mut bytes = Vec::new();
-        let epoch = self.cluster.as_ref().map_or(0, |member| member.machine().claim().0);
         self.step_cluster(|machine, now| {
             let mut reply = Reply::new(&mut bytes, *resp3);
             if let Err(error) = machine.ask(now, *request, &question, &mut reply) {
@@ -138,9 +149,6 @@ impl<T: Transport> Peers<T> {
                 reply.error(&error);
             }
         });
-        if question.args.is(1, "syncslots") && !self.majority.is_in_group() {
-            self.announce_claim(epoch);
-        }
         let failure = self.cluster.as_ref().and_then(Member::save_failure);
         if let Some(why) = failure.filter(|_| question.args.is(1, "saveconfig")) {
             bytes = format!("-ERR error saving the cluster node config: {why}\r\n").into_bytes();

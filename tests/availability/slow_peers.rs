@@ -3,7 +3,7 @@
 use crate::harness::clusters::{gather, id, lone, replicate, state, wait_for_primary};
 use crate::harness::following::{TWO, caught_up};
 use crate::harness::{Client, Program, Random, Server, Value, ok, wait_until};
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 const KEYS: usize = 30_000;
@@ -146,6 +146,23 @@ fn the_heir_of_a_target_drops_an_unfinished_import() {
         wait_until("the keys are gone", || keys(&heir) == 0);
         assert_eq!(keys(&source), KEYS as i64);
     }
+}
+
+/// The target may die after any command of its stream. An heir without the claim must still know that the keys are disposable.
+#[test]
+fn imported_slots_stay_disposable_until_the_stream_has_their_claim() {
+    let [source, target] = [(); 2].map(|()| lone(TWO, &["--repl-diskless-sync-delay", "0"]));
+    gather(&[&source, &target]);
+    let mut replica = TcpStream::connect(("127.0.0.1", target.port)).unwrap();
+    replica.set_read_timeout(Some(crate::harness::PATIENCE)).unwrap();
+    replica.write_all(b"REPLCONF capa any-dialect\r\n").unwrap();
+    replica.read_exact(&mut [0; 5]).unwrap();
+    replica.write_all(b"PSYNC ? -1\r\n").unwrap();
+    wait_until("the replica is online", || target.info("slave0").contains("state=online"));
+    migrate(&source, &target, 0);
+    let lines = BufReader::new(replica).split(b'\n').map(Result::unwrap);
+    let orders = lines.filter(|line| line == b"DISPOSABLE\r" || line == b"CLAIM\r").map(|line| String::from_utf8(line).unwrap());
+    assert_eq!(String::from_iter(orders.take(3)), "DISPOSABLE\rCLAIM\rDISPOSABLE\r");
 }
 
 #[test]
