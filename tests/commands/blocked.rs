@@ -16,6 +16,7 @@ const LINES: &[&str] = &[
     "LMOVE ? ? LEFT LEFT",
     "MULTI;LPUSH ? #;LPUSH ? #;EXEC",
     "MULTI;LPUSH ? #;EVAL return(1) 0;LPUSH ? #;EXEC",
+    "MULTI;LPUSH ? #;PUBLISH news #;EXEC",
     "EVAL return(redis.call('lpush',KEYS[1],ARGV[1])) 1 ? #",
     "EVAL return(redis.call('lpush',ARGV[1],ARGV[2])) 0 ? #",
     "RPUSH new #;RENAME new ?",
@@ -77,4 +78,16 @@ fn workers_with_a_list_each_get_the_jobs_before_a_trim() {
     let got = outcome(&server, &waits, &pipeline).split_off(202);
     assert_eq!(got[..100], Vec::from_iter((0..100).map(|job| Value::bulk(job.to_string()))));
     assert_eq!(got[100].items(), ["jobs", "100"].map(Value::bulk));
+}
+
+/// PUBLISH makes a transaction lock its keys, even where one shard has them all.
+#[test]
+fn a_transaction_that_publishes_serves_its_workers_on_one_core() {
+    for workers in [1, 50] {
+        let server = Server::kvcore(1, &[]);
+        let waits = Vec::from_iter((0..workers).map(|worker| format!("BRPOPLPUSH jobs worker:{worker} 0")));
+        let pipeline = Vec::from_iter((0..workers).map(|job| format!("MULTI;PUBLISH news new;LPUSH jobs {job};EXEC;DEL jobs")));
+        let got = outcome(&server, &waits, &pipeline).split_off(5 * workers);
+        assert_eq!(got, Vec::from_iter((0..workers).map(|job| Value::bulk(job.to_string()))));
+    }
 }

@@ -428,12 +428,11 @@ pub(crate) fn follow_layout(view: &CoreView, connections: &mut Connections) {
     }
 }
 
-/// Sets [`Blocked::links`]. With one shard, or in one slot, every command finds the keys together.
+/// Sets [`Blocked::links`]. That is needed on one shard too, because a transaction has only the keys that it has locked.
 fn link_keys(view: &CoreView, blocked: &mut Blocked) {
     let Some(waiter) = &blocked.waiter else { return };
     let hasher = view.hasher();
-    let may_be_apart = hasher.shards() > 1 && (view.slots().is_none() || view.config().cluster_allow_cross_slot);
-    let mut keys = if may_be_apart { waiter.keys_needed_together(hasher) } else { Vec::new() };
+    let mut keys = waiter.keys_needed_together(hasher);
     // A chain gives each key two neighbours at most, and clients with the same keys share it.
     keys.sort_unstable();
     keys.dedup();

@@ -109,6 +109,12 @@ pub(crate) fn may_serve(command: &Registered, hasher: &KeyHasher) -> bool {
     command.may_fill && !hasher.awaited().is_empty()
 }
 
+/// Whether the blocked clients that a command may serve have too many keys to lock them one by one.
+pub(crate) fn may_serve_many(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> bool {
+    may_serve(command, hasher)
+        && hasher.awaited().reachable(filled_keys(command, args), AWAITED_KEYS_MAX + 1).len() > AWAITED_KEYS_MAX
+}
+
 fn filled_keys<'a>(command: &Registered, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     used_keys(command.spec, args).into_iter().filter(|used| used.access.any(FILLS)).map(move |used| args.at(used.index))
 }

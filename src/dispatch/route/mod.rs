@@ -140,7 +140,11 @@ impl Router<'_> {
     /// the script would wait for the reads of all other keys.
     fn is_confined_to_slot(&self, call: &ScriptCall, args: Args<'_>) -> bool {
         let view = &self.core.view;
-        view.hasher().shards() > 1 && view.hasher().awaited().is_empty() && !view.settings().is_tiered && call.stays_in_slot(args)
+        let waits_stay_in_slot = view.slots().is_some() && !view.config().cluster_allow_cross_slot;
+        view.hasher().shards() > 1
+            && (waits_stay_in_slot || view.hasher().awaited().is_empty())
+            && !view.settings().is_tiered
+            && call.stays_in_slot(args)
     }
 
     /// Whether a node command may begin before its client's earlier commands are answered. A run of PUBLISH commands, or of
@@ -248,6 +252,9 @@ impl Router<'_> {
             });
         }
         is_solo |= first_watched.is_some() && !is_with_watched;
+        if is_solo && transaction.queue.iter().any(|(command, args)| keys::may_serve_many(command, args.args(), hasher)) {
+            kind = GroupKind::AllShards;
+        }
         let is_free = is_own && self.is_next() && self.are_free(client, transaction);
         let several = if kind == GroupKind::AllShards { Target::AllShards } else { Target::Several };
         Shape { target: if is_own { Target::One(own) } else { several }, kind: (!is_solo).then_some(kind), writes, is_free }
