@@ -14,6 +14,8 @@ use std::time::Duration;
 const CLIENTS_MAX: usize = 1 << 16;
 /// Most hashes of scripts in each of the two sets.
 const SCRIPTS_MAX: usize = 100_000;
+/// Most memory for the commands of one call of an unseen script.
+const INNER_BYTES_MAX: usize = 64 << 20;
 /// A client that waits for a reply cannot send its next command this soon, even on loopback.
 const PIPELINE_GAP_US_MAX: u64 = 20;
 
@@ -28,6 +30,8 @@ pub(super) struct Transcript {
     unseen_scripts: HashSet<Vec<u8>>,
     /// The newest call of an unseen script. It is written when all of its commands have come.
     open_script: Option<Command>,
+    /// The memory that the commands of `open_script` take.
+    inner_bytes: usize,
     /// The client and the server's time of the newest line.
     previous: Option<(u16, u64)>,
     clock: Clock,
@@ -74,6 +78,7 @@ impl Transcript {
             seen_scripts: HashSet::new(),
             unseen_scripts: HashSet::new(),
             open_script: None,
+            inner_bytes: 0,
             previous: None,
             clock: Clock::default(),
             commands: 0,
@@ -96,11 +101,22 @@ impl Transcript {
             self.add_command(Command { at_us, unix_us, client, database, is_pipelined, is_resp3, words, inner: Vec::new() })?;
         } else {
             self.previous = self.previous.map(|(client, _)| (client, unix_us));
-            if let Some(script) = &mut self.open_script {
-                script.inner.push(words);
-            }
+            self.add_inner(words)?;
         }
         Ok(elapsed.saturating_sub(Duration::from_micros(at_us)))
+    }
+
+    /// Adds a command that a script has run. A call with too many is left out, because a part of it would replay wrongly.
+    fn add_inner(&mut self, words: Words) -> io::Result<()> {
+        let Some(script) = &mut self.open_script else { return Ok(()) };
+        self.inner_bytes += size_of::<Words>() + words.iter().map(|word| size_of_val(word) + word.len()).sum::<usize>();
+        if self.inner_bytes > INNER_BYTES_MAX {
+            self.open_script = None;
+            self.commands -= 1;
+            return Err(io::Error::other(format!("one script has run more than {} MiB of commands", INNER_BYTES_MAX >> 20)));
+        }
+        script.inner.push(words);
+        Ok(())
     }
 
     /// The number of the connection at this address, and whether it has spoken RESP3 up to this command.
@@ -142,6 +158,7 @@ impl Transcript {
         } else if let Some(hash) = called_hash(&command.words).filter(|hash| !self.seen_scripts.contains(hash)) {
             remember(&mut self.unseen_scripts, hash);
             self.open_script = Some(command);
+            self.inner_bytes = 0;
             return Ok(());
         }
         self.writer.write(&Entry::Command(command))
@@ -206,6 +223,22 @@ mod tests {
         let lines = [(1000, 1), (1002, 3), (1003, 6), (5000, 7), (5001, 8), (200, 9), (202, 11)];
         let placed = lines.map(|(unix, elapsed)| clock.place(unix * 1_000_000, Duration::from_secs(elapsed)) / 1_000_000);
         assert_eq!(placed, [1, 3, 4, 7, 8, 9, 11]);
+    }
+
+    #[test]
+    fn each_call_of_an_unseen_script_may_run_commands_up_to_a_limit() {
+        let mut transcript = Transcript::new(Writer::new(tempfile::tempfile().unwrap()).unwrap(), HashSet::new());
+        let mut add = |address, words: &[&str]| {
+            transcript.add(Line { unix_us: 0, database: 0, address, words: words_of(words) }, Duration::ZERO)
+        };
+        let set = ["SET", "key", &"v".repeat(INNER_BYTES_MAX / 2)];
+        for _ in 0..2 {
+            add(Some(b"h:1"), &["EVALSHA", &"a".repeat(40), "0"]).unwrap();
+            add(None, &set).unwrap();
+        }
+        assert_eq!(add(None, &set).unwrap_err().to_string(), "one script has run more than 64 MiB of commands");
+        assert!(transcript.open_script.is_none());
+        assert_eq!(transcript.commands(), 1);
     }
 
     #[test]
