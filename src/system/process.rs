@@ -217,10 +217,7 @@ pub(crate) fn watch_signals(node: &Node, wake_cores: impl Fn()) -> Result<(), St
 /// Needs no descriptor, so it works when all are in use.
 fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    // SAFETY: `bytes` is writable for `N` bytes.
-    while unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), N, 0) } != N as isize {
-        assert_eq!(io::Error::last_os_error().kind(), io::ErrorKind::Interrupted, "every supported kernel has getrandom");
-    }
+    getrandom::fill(&mut bytes).expect("every supported kernel has getrandom");
     bytes
 }
 

@@ -24,7 +24,7 @@ use crate::terminal::{printable, say};
 use command::Words;
 use indicatif::HumanCount;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
@@ -102,8 +102,8 @@ fn create_private(path: &Path) -> io::Result<File> {
 /// A word that nobody can guess.
 fn random_word() -> Result<String, Trouble> {
     let mut bytes = [0; 16];
-    let read = File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
-    read.map(|()| hex::encode(bytes)).map_err(|error| format!("/dev/urandom: {error}"))
+    getrandom::fill(&mut bytes).map_err(|error| format!("there are no random numbers: {error}"))?;
+    Ok(hex::encode(bytes))
 }
 
 /// Such as "Redis 8.8.0", from INFO.
