@@ -1,6 +1,6 @@
 //! GET and SET of random keys among a million, through a shard as a client's command goes.
 //!
-//! `cargo bench --bench shard_get_set`; one iteration runs 64 commands, one at a time or in batches of 16 whose table places and
+//! `cargo bench --bench shard_get_set`; one iteration runs 64 commands, one at a time or in batches of 16 whose table chunks and
 //! entries are fetched ahead, as the reactor does with a pipeline. Criterion's time divided by 64 is the time per command.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
@@ -75,9 +75,9 @@ fn get_and_set(criterion: &mut Criterion) {
             })
             .collect();
         let (mut at, mut out) = (0, Vec::with_capacity(1 << 16));
-        let places = requests.len() - PER_ITERATION;
+        let starts = requests.len() - PER_ITERATION;
         let mut next = move || {
-            at = (at + PER_ITERATION) % places;
+            at = (at + PER_ITERATION) % starts;
             at
         };
         group.bench_function(format!("{name}_one_by_one"), |bencher| {
@@ -95,10 +95,10 @@ fn get_and_set(criterion: &mut Criterion) {
                 out.clear();
                 let at = next();
                 for batch in requests[at..at + PER_ITERATION].chunks(BATCH) {
-                    let places: [Key<'_>; BATCH] = std::array::from_fn(|index| shard.hasher.key(batch[index].args().at(1)));
-                    places.iter().for_each(|key| shard.dbs()[0].prefetch(key));
-                    places.iter().for_each(|key| shard.dbs()[0].prefetch_entry(key));
-                    for (args, key) in batch.iter().zip(places) {
+                    let keys: [Key<'_>; BATCH] = std::array::from_fn(|index| shard.hasher.key(batch[index].args().at(1)));
+                    keys.iter().for_each(|key| shard.dbs()[0].prefetch(key));
+                    keys.iter().for_each(|key| shard.dbs()[0].prefetch_entry(key));
+                    for (args, key) in batch.iter().zip(keys) {
                         run(&mut shard, run_as, args, Some(key), &mut out);
                     }
                 }

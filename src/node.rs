@@ -126,10 +126,10 @@ fn prepare(launch: &mut Launch) -> Result<Prepared, String> {
 fn named_commands(launch: &Launch) -> Result<Registry, LoadError> {
     let mut registry = commands::registry_in(launch.mode, launch.config.redis_version);
     for line in &launch.declared.renamed_commands {
-        let [from, to] = &line.words[..] else { return Err(LoadError::at(&line.place, "wrong number of arguments")) };
+        let [from, to] = &line.words[..] else { return Err(LoadError::at(&line.location, "wrong number of arguments")) };
         registry.rename(from, to).map_err(|error| match error {
-            RenameError::NoSuchCommand => LoadError::at(&line.place, "No such command in rename-command"),
-            RenameError::NameTaken => LoadError::at(&line.place, "Target command name already exists"),
+            RenameError::NoSuchCommand => LoadError::at(&line.location, "No such command in rename-command"),
+            RenameError::NameTaken => LoadError::at(&line.location, "Target command name already exists"),
         })?;
     }
     Ok(registry)
@@ -172,7 +172,7 @@ fn run(launch: Launch, Prepared { registry, users, sentinel }: Prepared) -> Resu
     let tiering = if mode.has_data() { Tiering::open(&config, cores, tiering::file::THREADS)? } else { None };
     let tier_file = tiering.as_ref().map(|tiering| (tiering.file.path().to_owned(), "tier's"));
     let files = [write_pidfile(&config), socket_file(&config), tier_file];
-    greeting::show_place(mode, &config);
+    greeting::show_endpoint(mode, &config);
     // A failure to set the OOM score is logged, and is not fatal.
     let _refused = oom_score::adjust(&config);
     let (to_coordinator, orders) = crossbeam_channel::unbounded();

@@ -40,8 +40,8 @@ fn read(file: &[u8], cuts: &[usize]) -> Verdict {
 
 fuzz_target!(|data: &[u8]| {
     let Some((&control, rest)) = data.split_first() else { return };
-    let (places, file) = rest.split_at(rest.len().min(usize::from(control & 7)));
-    let mut cuts: Vec<usize> = places.iter().map(|&place| usize::from(place) * file.len() / 255).collect();
+    let (positions, file) = rest.split_at(rest.len().min(usize::from(control & 7)));
+    let mut cuts: Vec<usize> = positions.iter().map(|&position| usize::from(position) * file.len() / 255).collect();
     cuts.sort_unstable();
     let whole = read(file, &[]);
     assert_eq!(read(file, &cuts), whole);

@@ -9,8 +9,8 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {
     let Some((&control, rest)) = data.split_first() else { return };
-    let (places, stream) = rest.split_at(rest.len().min(usize::from(control & 7)));
-    let mut cuts: Vec<usize> = places.iter().map(|&place| usize::from(place) * stream.len() / 255).collect();
+    let (positions, stream) = rest.split_at(rest.len().min(usize::from(control & 7)));
+    let mut cuts: Vec<usize> = positions.iter().map(|&position| usize::from(position) * stream.len() / 255).collect();
     cuts.sort_unstable();
     let limits = kvprotocol::Limits::default().for_client(control & 8 == 0);
     assert_eq!(judge(stream, cuts, &limits), judge(stream, [], &limits));

@@ -16,10 +16,10 @@ use verdict::judge;
 
 fuzz_target!(|data: &[u8]| {
     let Some((&control, rest)) = data.split_first() else { return };
-    let (places, body) = rest.split_at(rest.len().min(usize::from(control & 7)));
+    let (positions, body) = rest.split_at(rest.len().min(usize::from(control & 7)));
     let header: &[u8] = if control & 8 == 0 { b"REDIS0010" } else { b"" };
     let file = [header, body].concat();
-    let mut cuts: Vec<usize> = places.iter().map(|&place| usize::from(place) * file.len() / 255).collect();
+    let mut cuts: Vec<usize> = positions.iter().map(|&position| usize::from(position) * file.len() / 255).collect();
     cuts.sort_unstable();
     let limits = ValueLimits::new(&Settings::default(), &ahash::RandomState::with_seeds(1, 2, 3, 4));
     assert_eq!(judge(&file, cuts, &limits), judge(&file, [], &limits));

@@ -1,7 +1,7 @@
 //! Damaged values of every extension type: RESTORE refuses them, or all commands work on them and their DUMP is restored.
 //!
 //! The first byte chooses the type, and the second how far its example grows. Edits of the example's DUMP follow: two bytes of
-//! place, four bits each for the number of bytes to remove and to insert, and the latter.
+//! position, four bits each for the number of bytes to remove and to insert, and the latter.
 //! `cargo +nightly fuzz run types`
 #![no_main]
 
@@ -59,9 +59,9 @@ fuzz_target!(|data: &[u8]| {
     let mut payload = dump(shard).expect("the example builds a value");
     let mut edits = edits;
     while let [low, high, counts, rest @ ..] = edits {
-        let place = usize::from(u16::from_le_bytes([*low, *high])) % (payload.len() + 1);
+        let position = usize::from(u16::from_le_bytes([*low, *high])) % (payload.len() + 1);
         let (inserted, rest) = rest.split_at(rest.len().min(usize::from(counts % 16)));
-        payload.splice(place..payload.len().min(place + usize::from(counts / 16)), inserted.iter().copied());
+        payload.splice(position..payload.len().min(position + usize::from(counts / 16)), inserted.iter().copied());
         edits = rest;
     }
     if run(shard, &[b"RESTORE", b"key", b"0", &payload, b"REPLACE"]).starts_with(b"-") {

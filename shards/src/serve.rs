@@ -66,8 +66,8 @@ impl Shard {
 
     fn serve_key(&mut self, db: usize, bytes: &[u8], round: &Round<'_>, served: &mut Vec<Served>) -> u64 {
         let (key, now) = (self.hasher.key(bytes), round.now);
-        let (mut changes, mut place, has_readers) = (0, 0, self.waiters.has_readers(db, bytes));
-        while let Some(waiter) = self.waiters.waiter(db, bytes, place) {
+        let (mut changes, mut position, has_readers) = (0, 0, self.waiters.has_readers(db, bytes));
+        while let Some(waiter) = self.waiters.waiter(db, bytes, position) {
             let is_stored = self.is_stored(db, &key);
             let is_ready = match waiter.awaited {
                 Awaited::Stream | Awaited::StreamOrClaims | Awaited::LongerList if is_stored => true,
@@ -80,13 +80,13 @@ impl Shard {
             };
             let lacks_key = || is_stored || waiter.keys_needed_together(&self.hasher).into_iter().any(round.is_away);
             if !is_ready {
-                place += 1;
+                position += 1;
             } else if waiter.is_claimed() {
                 self.waiters.remove(waiter.client);
             } else if waiter.awaited.is_stream() && lacks_key() {
                 // A reader takes nothing from those behind it.
                 served.push(Served::Remote { waiter });
-                place += 1;
+                position += 1;
             } else if waiter.is_remote() || lacks_key() || waiter.has_destination() && self.has_stored_for(&waiter) {
                 waiter.remote.store(true, Ordering::Relaxed);
                 served.push(Served::Remote { waiter });

@@ -327,27 +327,27 @@ impl Users {
         Ok(users)
     }
 
-    /// `place` is the file name and line number.
-    fn load_line(&mut self, line: &[u8], place: &str, all_channels: bool) -> Result<(), String> {
+    /// `location` is the file name and line number.
+    fn load_line(&mut self, line: &[u8], location: &str, all_channels: bool) -> Result<(), String> {
         if line.is_empty() || line.starts_with(b"#") {
             return Ok(());
         }
         let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
         if let [b"role", rest @ ..] = &words[..] {
-            return self.declare_role(rest, all_channels).map_err(|error| format!("{place}: {error}. "));
+            return self.declare_role(rest, all_channels).map_err(|error| format!("{location}: {error}. "));
         }
         let [b"user", name, rules @ ..] = &words[..] else {
-            return Err(format!("{place} should start with user keyword followed by the username. "));
+            return Err(format!("{location} should start with user keyword followed by the username. "));
         };
         let shown = String::from_utf8_lossy(name);
         if has_spaces(name) {
-            return Err(format!("'{place}: username '{shown}' contains invalid characters. "));
+            return Err(format!("'{location}: username '{shown}' contains invalid characters. "));
         }
         if self.get(name).is_some() {
-            let number = place.rsplit(':').next().unwrap_or_default();
+            let number = location.rsplit(':').next().unwrap_or_default();
             return Err(format!("WARNING: Duplicate user '{shown}' found on line {number}. "));
         }
-        let rules = join_selectors(rules).map_err(|_| format!("{place}: Unmatched parenthesis in selector definition."))?;
+        let rules = join_selectors(rules).map_err(|_| format!("{location}: Unmatched parenthesis in selector definition."))?;
         let (mut user, mut errors, mut has_told) = (self.new_user(name, all_channels), String::new(), false);
         for rule in rules {
             let rule = rule.trim_ascii();
@@ -355,12 +355,12 @@ impl Users {
                 Ok(()) => {}
                 Err(error @ RuleError::UnknownCommand) => {
                     let rule = String::from_utf8_lossy(until_nul(rule));
-                    errors.push_str(&format!("{place}: Error in applying operation '{rule}': {}. ", error.text()));
+                    errors.push_str(&format!("{location}: Error in applying operation '{rule}': {}. ", error.text()));
                 }
                 // Other rules may contain a password, so the error does not quote them.
                 Err(error) if !has_told => {
                     has_told = true;
-                    errors.push_str(&format!("{place}: {}. ", error.text()));
+                    errors.push_str(&format!("{location}: {}. ", error.text()));
                 }
                 Err(_) => {}
             }

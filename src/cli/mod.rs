@@ -2,7 +2,7 @@
 //!
 //! There are three forms. If `--help`, `--version` or a tool's flag comes first, clap reads the arguments (`flags.rs`).
 //! After `--check-aof`, or if the program is called redis-check-aof or redis-check-rdb, they are that tool's. Anything else is in
-//! redis-server's form: a first word without a dash is the file, `-` in first or last place reads standard input, and
+//! redis-server's form: a first word without a dash is the file, `-` in first or last position reads standard input, and
 //! `--directive value…` makes a line that is read after both. With `--sentinel`, or called redis-sentinel, the process is a Sentinel.
 //! Each of these names may also begin with `valkey-`.
 //!

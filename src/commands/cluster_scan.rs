@@ -5,7 +5,7 @@
 //! ```text
 //! 0                           the beginning; the answer has the first cursor, and no keys
 //! 0-{06S}-0                   the beginning of a slot, here of slot 0, on whichever node
-//! 9a3f…-{06S}-21474836480     a place in a slot, on the node whose tables have this layout; any other one begins the slot anew
+//! 9a3f…-{06S}-21474836480     a position in a slot, on the node with this table layout; any other begins the slot anew
 //! ```
 //!
 //! A call continues through the node's consecutive slots. These are spread over all cores: each core scans its own, and the reply
@@ -57,14 +57,14 @@ enum CursorState {
 }
 
 fn parse_cursor(cursor: &[u8]) -> Result<CursorState, Error> {
-    let place = || {
+    let position = || {
         let (layout, rest) = std::str::from_utf8(cursor).ok()?.split_once("-{")?;
         let (tag, number) = rest.split_once("}-")?;
         let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let number = parse_u64(number.as_bytes()).filter(|_| is_word(layout) && is_word(tag))?;
         Some(CursorState::Within(layout.to_owned(), number))
     };
-    if cursor == b"0" { Ok(CursorState::Beginning) } else { place().ok_or(Error::Text("ERR Invalid cursor")) }
+    if cursor == b"0" { Ok(CursorState::Beginning) } else { position().ok_or(Error::Text("ERR Invalid cursor")) }
 }
 
 /// Extracts the SLOT option. The remaining arguments are those of SCAN.
@@ -90,7 +90,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         // The transaction's keys are granted, so they are missing from their shards.
         return Err(Error::Text("ERR CLUSTERSCAN is not allowed in transactions"));
     }
-    let (place, at) = (parse_cursor(c.args.at(1))?, SlotId::of_key(c.args.at(1)));
+    let (position, at) = (parse_cursor(c.args.at(1))?, SlotId::of_key(c.args.at(1)));
     let (wanted, others) = parse_slot(c.args)?;
     let options = ScanOptions::parse(others.args(), 2, Scanned::Keys)?;
     if let Some(name) =
@@ -98,7 +98,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     {
         return Err(Error::repeating("ERR unknown type name '", name, "'"));
     }
-    if matches!(place, CursorState::Within(..)) && wanted.is_some_and(|wanted| wanted != at) {
+    if matches!(position, CursorState::Within(..)) && wanted.is_some_and(|wanted| wanted != at) {
         return Err(Error::Text("ERR Cursor slot mismatch with SLOT argument"));
     }
     let matched = options.only_slot();
@@ -106,7 +106,7 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         return Ok(answer(r, THE_END, &[]));
     }
     let only = wanted.or(matched);
-    let CursorState::Within(layout, number) = place else {
+    let CursorState::Within(layout, number) = position else {
         return Ok(answer(r, &beginning_of(only.unwrap_or(SlotId(0))), &[]));
     };
     if let Some(only) = only.filter(|only| *only != at) {
@@ -127,8 +127,8 @@ fn cluster_scan(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
         let shard = core.store.shard().expect("the job has waited for it");
         let first = |home| (at.0..end).map(SlotId).find(|slot| shard.hasher.home_of(*slot) == home);
         let firsts = shard.hasher.homes_in(core.view.id()).filter_map(first);
-        let place = |slot| (slot, if slot == at { from } else { 0 });
-        let scan = |slot| scan_slots(shard, db, place(slot), end, &ScanOptions { count, ..options }, core.view.now());
+        let position = |slot| (slot, if slot == at { from } else { 0 });
+        let scan = |slot| scan_slots(shard, db, position(slot), end, &ScanOptions { count, ..options }, core.view.now());
         firsts.map(scan).chain([SlotScan::default()]).map(|scan| (end, scan)).collect()
     };
     let finish = move |_: &mut Core, _: ConnectionId, parts: Vec<Vec<(u16, SlotScan)>>, r: &mut Reply<'_>| {
@@ -173,7 +173,7 @@ fn tag(slot: SlotId) -> &'static str {
         for len in 1..=3u32 {
             for number in 0..62usize.pow(len) {
                 let mut word = [0; 3];
-                let letters = (0..len).rev().map(|place| LETTERS[number / 62usize.pow(place) % 62]);
+                let letters = (0..len).rev().map(|position| LETTERS[number / 62usize.pow(position) % 62]);
                 word.iter_mut().zip(letters).for_each(|(byte, letter)| *byte = letter);
                 let word = &word[..len as usize];
                 let tag = &mut tags[usize::from(SlotId::of_key(word).0)];

@@ -25,7 +25,7 @@ impl Spool {
         Ok(Spool { writer, reader: Arc::new(reader?), bytes: 0, bytes_max: space.f_bavail.saturating_mul(space.f_frsize) / 2 })
     }
 
-    /// Moves `buffer` into the file, and returns its place there. After an error the buffer is unchanged.
+    /// Moves `buffer` into the file, and returns its offset there. After an error the buffer is unchanged.
     pub(crate) fn append(&mut self, disk: &mut impl FileLayer, buffer: &mut Vec<u8>) -> io::Result<Range<u64>> {
         let range = self.bytes..self.bytes + buffer.len() as u64;
         if range.end > self.bytes_max {

@@ -5,7 +5,7 @@
 use super::audit::Record;
 use super::fieldsets::Fieldsets;
 use super::pubsub::Subscriptions;
-use super::reorder::ReplyPlace;
+use super::reorder::ReplySeq;
 use super::session::Session;
 use super::tracking::Tracking;
 use crate::acl::{Denied, User, UserId, Users};
@@ -144,7 +144,7 @@ pub(crate) struct Blocked {
     /// Several cores may answer the client: the one that sets this first does.
     pub claimed: Arc<AtomicBool>,
     /// The reply's place among awaited ones, if the command was sent to another core.
-    pub place: Option<ReplyPlace>,
+    pub place: Option<ReplySeq>,
     /// The shards on which the client is registered as a waiter.
     pub shards: Vec<ShardId>,
     pub command: &'static Registered,

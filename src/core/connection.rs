@@ -5,7 +5,7 @@
 use super::client::{Client, Special};
 use super::link::Link;
 use super::registry::{Registered, Run};
-use super::reorder::ReplyPlace;
+use super::reorder::ReplySeq;
 use crate::observe::clock::SteadyMs;
 use kvcluster::client_address::{Family, Reach};
 use kvheap::Account;
@@ -66,7 +66,7 @@ impl GroupKind {
 #[derive(Clone, Copy)]
 pub(crate) struct Joined {
     /// The place of its reply.
-    pub place: ReplyPlace,
+    pub place: ReplySeq,
     pub kind: GroupKind,
     /// The number of the group among its core's groups of that kind.
     pub group: u32,
@@ -80,7 +80,7 @@ pub(crate) enum Stall {
     Pending,
     /// A blocking command, a script or a command on all keys was sent to another core or parked. Its reply resumes the
     /// connection, unless the client turns out to be blocked.
-    AwaitingBlock(ReplyPlace),
+    AwaitingBlock(ReplySeq),
     /// The client is blocked; see [`Client::blocked`].
     Blocked,
     /// CLIENT PAUSE; rechecked as time passes.

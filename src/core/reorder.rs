@@ -1,35 +1,35 @@
 //! Restores reply order: holds the part of a connection's output that waits for other cores.
 //!
-//! A command sent to another core takes a place; replies of later commands that are ready sooner are held behind it. With nothing
-//! waiting this is empty and replies go straight to the output.
+//! A command sent to another core reserves a sequence number for its reply; replies of later commands that are ready sooner are
+//! held behind it. With nothing waiting this is empty and replies go straight to the output.
 
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// The place of one awaited reply.
-pub(crate) type ReplyPlace = u32;
+/// The sequence number of a reply among those that one connection awaits or holds.
+pub(crate) type ReplySeq = u32;
 
 /// Bytes that a connection may keep allocated for replies that have left.
 const KEPT_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Default)]
 pub(crate) struct Reorder {
-    /// The place of `entries[0]`; places count up and wrap.
-    first: ReplyPlace,
+    /// The sequence number of `entries[0]`; the numbers count up and wrap.
+    first: ReplySeq,
     entries: VecDeque<Entry>,
     held: Vec<u8>,
     /// Bytes of `held` that have been moved to the output already.
     passed_bytes: usize,
-    /// Messages that go out before the reply of a place, and after all replies before that one.
-    messages: VecDeque<(ReplyPlace, Vec<u8>)>,
+    /// Messages that go out before the reply with a sequence number, and after all replies before that one.
+    messages: VecDeque<(ReplySeq, Vec<u8>)>,
     /// `None` unless a reply has long parts that are not copied.
     shared: Option<Box<SharedParts>>,
 }
 
 #[derive(Default)]
 struct SharedParts {
-    /// In the order of the output: the place of its reply, its position in that, and the part.
-    waiting: VecDeque<(ReplyPlace, usize, Bytes)>,
+    /// In the order of the output: the sequence number of its reply, its position in that, and the part.
+    waiting: VecDeque<(ReplySeq, usize, Bytes)>,
     waiting_bytes: usize,
     /// Those whose replies have gone to the output, each with its position there.
     passed: Vec<(usize, Bytes)>,
@@ -68,20 +68,20 @@ impl Reorder {
         self.held.len() - self.passed_bytes + self.messages.iter().map(|(_, messages)| messages.len()).sum::<usize>()
     }
 
-    /// The place that the next reply takes.
+    /// The sequence number that the next reply takes.
     #[inline]
-    pub(crate) fn next_place(&self) -> ReplyPlace {
-        self.first.wrapping_add(self.entries.len() as ReplyPlace)
+    pub(crate) fn next_seq(&self) -> ReplySeq {
+        self.first.wrapping_add(self.entries.len() as ReplySeq)
     }
 
-    /// Takes the places for replies that other cores will give. `are_dropped`: they will not be shown.
+    /// Reserves sequence numbers for replies that other cores will give. `are_dropped`: they will not be shown.
     #[inline]
     pub(crate) fn await_replies(&mut self, count: usize, are_dropped: bool) {
         self.entries.extend(std::iter::repeat_n(if are_dropped { Entry::Unwanted } else { Entry::Awaited }, count));
     }
 
     #[cfg(test)]
-    pub(crate) fn await_reply(&mut self) -> ReplyPlace {
+    pub(crate) fn await_reply(&mut self) -> ReplySeq {
         self.await_replies(1, false);
         self.youngest()
     }
@@ -92,10 +92,10 @@ impl Reorder {
         matches!(self.entries.back(), Some(Entry::Unwanted))
     }
 
-    /// Gives up `count` awaited places from `place` on, whose replies come with that of the next place.
+    /// Gives up `count` awaited entries from `seq` on, whose replies come together with the next one.
     #[inline]
-    pub(super) fn join_next(&mut self, place: ReplyPlace, count: u32) {
-        let index = place.wrapping_sub(self.first) as usize;
+    pub(super) fn join_next(&mut self, seq: ReplySeq, count: u32) {
+        let index = seq.wrapping_sub(self.first) as usize;
         if index == 0 {
             self.entries.drain(..count as usize);
             self.first = self.first.wrapping_add(count);
@@ -106,25 +106,25 @@ impl Reorder {
         }
     }
 
-    /// The place of the youngest reply that is awaited or held; there is one.
-    pub(crate) fn youngest(&self) -> ReplyPlace {
+    /// The sequence number of the youngest reply that is awaited or held; there is one.
+    pub(crate) fn youngest(&self) -> ReplySeq {
         debug_assert!(!self.is_empty());
-        self.first.wrapping_add(self.entries.len() as ReplyPlace - 1)
+        self.first.wrapping_add(self.entries.len() as ReplySeq - 1)
     }
 
-    /// Whether the reply for a reserved place has already been moved to the output.
-    pub(crate) fn has_passed(&self, place: ReplyPlace) -> bool {
-        (place.wrapping_sub(self.first) as i32) < 0
+    /// Whether the reply with this sequence number has already been moved to the output.
+    pub(crate) fn has_passed(&self, seq: ReplySeq) -> bool {
+        (seq.wrapping_sub(self.first) as i32) < 0
     }
 
     /// Adds a part that belongs at position `at` of an awaited or held reply, behind its earlier parts.
-    pub(super) fn share(&mut self, place: ReplyPlace, at: usize, part: Bytes) {
-        let index_of = |place: ReplyPlace| place.wrapping_sub(self.first) as usize;
-        if matches!(self.entries.get(index_of(place)), Some(Entry::Awaited | Entry::Held { .. })) {
+    pub(super) fn share(&mut self, seq: ReplySeq, at: usize, part: Bytes) {
+        let index_of = |seq: ReplySeq| seq.wrapping_sub(self.first) as usize;
+        if matches!(self.entries.get(index_of(seq)), Some(Entry::Awaited | Entry::Held { .. })) {
             let shared = self.shared.get_or_insert_default();
-            let before = shared.waiting.partition_point(|(other, ..)| index_of(*other) <= index_of(place));
+            let before = shared.waiting.partition_point(|(other, ..)| index_of(*other) <= index_of(seq));
             shared.waiting_bytes += part.len();
-            shared.waiting.insert(before, (place, at, part));
+            shared.waiting.insert(before, (seq, at, part));
         }
     }
 
@@ -140,7 +140,7 @@ impl Reorder {
     #[inline]
     fn pass_shared(&mut self, start: usize) {
         let Some(shared) = &mut self.shared else { return };
-        let count = shared.waiting.iter().take_while(|(place, ..)| *place == self.first).count();
+        let count = shared.waiting.iter().take_while(|(seq, ..)| *seq == self.first).count();
         for (_, at, part) in shared.waiting.drain(..count) {
             shared.waiting_bytes -= part.len();
             shared.passed.push((start + at, part));
@@ -159,22 +159,22 @@ impl Reorder {
         self.entries.push_back(Entry::Held { start, end });
     }
 
-    /// The buffer for a message that must go out before the reply of `place`, which may take long. `out`: the connection's
+    /// The buffer for a message that must go out before the reply of `seq`, which may take long. `out`: the connection's
     /// output.
-    pub(crate) fn message_before<'a>(&'a mut self, place: ReplyPlace, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
-        if place == self.first || self.has_passed(place) {
+    pub(crate) fn message_before<'a>(&'a mut self, seq: ReplySeq, out: &'a mut Vec<u8>) -> &'a mut Vec<u8> {
+        if seq == self.first || self.has_passed(seq) {
             return out;
         }
-        if self.messages.back().is_none_or(|(last, _)| *last != place) {
-            self.messages.push_back((place, Vec::new()));
+        if self.messages.back().is_none_or(|(last, _)| *last != seq) {
+            self.messages.push_back((seq, Vec::new()));
         }
         &mut self.messages.back_mut().expect("just looked at").1
     }
 
-    /// Discards the replies from an awaited place on, whether they have come or not.
-    pub(super) fn discard_from(&mut self, place: ReplyPlace) {
-        let index_of = |place: ReplyPlace| place.wrapping_sub(self.first) as usize;
-        for entry in self.entries.range_mut(index_of(place)..) {
+    /// Discards the replies from the awaited `seq` on, whether they have come or not.
+    pub(super) fn discard_from(&mut self, seq: ReplySeq) {
+        let index_of = |seq: ReplySeq| seq.wrapping_sub(self.first) as usize;
+        for entry in self.entries.range_mut(index_of(seq)..) {
             *entry = match *entry {
                 Entry::Awaited | Entry::Unwanted => Entry::Unwanted,
                 Entry::Held { start, end } => {
@@ -184,12 +184,12 @@ impl Reorder {
             };
         }
         if let Some(shared) = &mut self.shared {
-            let kept = shared.waiting.partition_point(|(other, ..)| index_of(*other) < index_of(place));
+            let kept = shared.waiting.partition_point(|(other, ..)| index_of(*other) < index_of(seq));
             shared.waiting_bytes -= shared.waiting.drain(kept..).map(|(.., part)| part.len()).sum::<usize>();
         }
     }
 
-    /// Frees the replies and messages that are held. The places stay, as other cores still answer them.
+    /// Frees the replies and messages that are held. The entries stay, as other cores still answer them.
     pub(super) fn free_held(&mut self) {
         for entry in &mut self.entries {
             if let Entry::Held { .. } = entry {
@@ -199,10 +199,10 @@ impl Reorder {
         *self = Reorder { first: self.first, entries: std::mem::take(&mut self.entries), ..Reorder::default() };
     }
 
-    /// Stores the reply for `place`, and appends all replies that are now in order to `out`. False if this reply is discarded.
+    /// Stores the reply for `seq`, and appends all replies that are now in order to `out`. False if this reply is discarded.
     #[inline]
-    pub(super) fn fill(&mut self, place: ReplyPlace, reply: &[u8], out: &mut Vec<u8>) -> bool {
-        let index = place.wrapping_sub(self.first) as usize;
+    pub(super) fn fill(&mut self, seq: ReplySeq, reply: &[u8], out: &mut Vec<u8>) -> bool {
+        let index = seq.wrapping_sub(self.first) as usize;
         let is_wanted = !matches!(self.entries.get(index), Some(Entry::Unwanted));
         let write = |buffer: &mut Vec<u8>| is_wanted.then(|| buffer.extend_from_slice(reply));
         if index == 0 && matches!(self.entries.front(), Some(Entry::Awaited | Entry::Unwanted)) {
@@ -221,7 +221,7 @@ impl Reorder {
             write(&mut self.held);
             *entry = Entry::Held { start, end: self.held.len() };
         } else {
-            debug_assert!(false, "a reply came for a place that awaits none");
+            debug_assert!(false, "a reply came for an entry that awaits none");
         }
         is_wanted
     }
@@ -255,7 +255,7 @@ impl Reorder {
     fn advance(&mut self, out: &mut Vec<u8>) {
         self.entries.pop_front();
         self.first = self.first.wrapping_add(1);
-        if let Some((_, messages)) = self.messages.pop_front_if(|(place, _)| *place == self.first) {
+        if let Some((_, messages)) = self.messages.pop_front_if(|(seq, _)| *seq == self.first) {
             out.extend(messages);
         }
     }
@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn replies_leave_in_the_order_of_their_commands() {
-        let mut reorder = Reorder { first: ReplyPlace::MAX, ..Reorder::default() };
+        let mut reorder = Reorder { first: ReplySeq::MAX, ..Reorder::default() };
         let mut out = Vec::new();
         let a = reorder.await_reply();
         let start = reorder.held().len();
@@ -287,31 +287,31 @@ mod tests {
 
     #[test]
     fn the_replies_of_a_run_come_as_one() {
-        let mut reorder = Reorder { first: ReplyPlace::MAX, ..Reorder::default() };
+        let mut reorder = Reorder { first: ReplySeq::MAX, ..Reorder::default() };
         let mut out = Vec::new();
         reorder.await_replies(5, false);
         reorder.join_next(1, 2);
         reorder.fill(3, b"cde", &mut out);
         assert!(out.is_empty());
-        reorder.join_next(ReplyPlace::MAX, 1);
+        reorder.join_next(ReplySeq::MAX, 1);
         reorder.fill(0, b"ab", &mut out);
-        assert_eq!((&out[..], reorder.is_empty(), reorder.next_place()), (&b"abcde"[..], true, 4));
+        assert_eq!((&out[..], reorder.is_empty(), reorder.next_seq()), (&b"abcde"[..], true, 4));
     }
 
     #[test]
     fn shared_parts_wait_without_a_copy() {
-        let mut reorder = Reorder { first: ReplyPlace::MAX, ..Reorder::default() };
+        let mut reorder = Reorder { first: ReplySeq::MAX, ..Reorder::default() };
         let mut out = Vec::new();
-        let places = [false, false, true, false].map(|is_dropped| {
+        let seqs = [false, false, true, false].map(|is_dropped| {
             reorder.await_replies(1, is_dropped);
             reorder.youngest()
         });
         for (at, part) in [(3, "ddd"), (1, "bb"), (2, "c")] {
-            reorder.share(places[at], 1, part.into());
-            reorder.fill(places[at], b"<>", &mut out);
+            reorder.share(seqs[at], 1, part.into());
+            reorder.fill(seqs[at], b"<>", &mut out);
         }
         assert_eq!((reorder.held_bytes(), reorder.copied_bytes(), reorder.take_passed()), (9, 4, None));
-        reorder.fill(places[0], b"a", &mut out);
+        reorder.fill(seqs[0], b"a", &mut out);
         assert_eq!(reorder.take_passed(), Some(vec![(2, "bb".into()), (4, "ddd".into())]));
         assert_eq!((&out[..], reorder.held_bytes()), (&b"a<><>"[..], 0));
     }

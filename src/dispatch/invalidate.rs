@@ -10,10 +10,10 @@
 //! | The value was read | and the message about its change comes behind it, because |
 //! |---|---|
 //! | on the client's own core | the reply is in the client's output since the command ran, and messages are written at the end of a turn |
-//! | on another core, in a group, or by a command that waits for locks | the reply has its place in the output since the command was sent; messages stand behind all such places |
-//! | by a transaction outside of a group | there is no place for the reply, but the connection waits (`Stall::Pending`), and its messages wait with it ([`Caches::tell_held`](crate::core::tracking::Caches::tell_held)) |
+//! | on another core, in a group, or by a command that waits for locks | the reply has its position in the output since the command was sent; messages stand behind all such positions |
+//! | by a transaction outside of a group | there is no position for the reply, but the connection waits (`Stall::Pending`), and its messages wait with it ([`Caches::tell_held`](crate::core::tracking::Caches::tell_held)) |
 //! | by a script | the same; also if the script was sent to another core, as messages may go before the reply of a client that waits there |
-//! | under `appendfsync always` | all this holds while replies wait for the disk: a place stays one, and transactions end when their client is answered |
+//! | under `appendfsync always` | all this holds while replies wait for the disk: a position stays reserved, and transactions end when their client is answered |
 //!
 //! *A client reads its own writes.* Caching clients rely on the invalidation for their own change to arrive with its reply, so
 //! the two leave in one send. A shard attaches its invalidations to its replies for another core. A transaction of a tracking

@@ -51,7 +51,7 @@ pub(crate) enum ToPeers {
     Cut {
         /// True if the snapshot is for replicas, false if the node saves it for itself.
         for_replicas: bool,
-        /// Receives the snapshot's place in the replication stream; dropped without an answer if there is no stream.
+        /// Receives the snapshot's position in the replication stream; dropped without an answer if there is no stream.
         position: Sender<Position>,
     },
     /// Progress of the snapshot for replicas.
@@ -140,11 +140,11 @@ pub(crate) enum ToPeers {
     },
     /// All shards have switched to the requested [`Mode`](super::replication::Mode).
     Switched,
-    /// At the start of a primary, before its data set is loaded: the data set's place in a replication stream.
+    /// At the start of a primary, before its data set is loaded: the data set's position in a replication stream.
     Restore(Box<Resumption>),
     /// At the start of a replica, when its data set is loaded: it may connect to its primary.
     Started {
-        /// The data set's place in a replication stream, if its file names one.
+        /// The data set's position in a replication stream, if its file names one.
         stored: Option<Position>,
     },
     /// Takes the place of [`ToPeers::Started`] on a member of a group.

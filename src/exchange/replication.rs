@@ -100,7 +100,7 @@ pub(crate) struct Replication {
     /// The stream offset after the shards' last write.
     written: AtomicU64,
     /// `master_repl_offset`; and the backlog's first byte and length at the same moment, `None` without a backlog.
-    place: Mutex<(i64, Option<(i64, u64)>)>,
+    offset_and_backlog: Mutex<(i64, Option<(i64, u64)>)>,
     facts: Mutex<Arc<Facts>>,
     mailbox: Mailbox,
     /// That of the peers thread.
@@ -289,7 +289,7 @@ impl Replication {
             started_empty: AtomicBool::new(false),
             is_served: AtomicBool::new(false),
             written: AtomicU64::new(0),
-            place: Mutex::new((0, None)),
+            offset_and_backlog: Mutex::new((0, None)),
             facts: Mutex::new(Arc::new(facts)),
             mailbox,
             heartbeat: Arc::default(),
@@ -510,17 +510,17 @@ impl Replication {
 
     /// `master_repl_offset`.
     pub(crate) fn offset(&self) -> i64 {
-        self.place().0
+        self.offset_and_backlog().0
     }
 
     /// `master_repl_offset`, and the backlog's first byte and length, if there is a backlog.
-    pub(crate) fn place(&self) -> (i64, Option<(i64, u64)>) {
-        *self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn offset_and_backlog(&self) -> (i64, Option<(i64, u64)>) {
+        *self.offset_and_backlog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The part of the stream that is in memory: the backlog, and beyond it what slow replicas still need.
     pub(crate) fn stream_bytes(&self) -> u64 {
-        self.place().1.map_or(0, |(_, len)| len)
+        self.offset_and_backlog().1.map_or(0, |(_, len)| len)
     }
 
     pub(crate) fn facts(&self) -> Arc<Facts> {
@@ -568,7 +568,7 @@ impl Replication {
     pub(crate) fn publish_offset(&self, machine: &Replicator) {
         let endpoint = machine.endpoint();
         let backlog = endpoint.primary().backlog().map(|backlog| (backlog.first_byte(), backlog.len()));
-        *self.place.lock().unwrap_or_else(PoisonError::into_inner) = (signed(endpoint.offset().0), backlog);
+        *self.offset_and_backlog.lock().unwrap_or_else(PoisonError::into_inner) = (signed(endpoint.offset().0), backlog);
         self.written.store(machine.written().0, Ordering::Relaxed);
     }
 

@@ -19,7 +19,7 @@ pub(super) fn declared(registry: &Registry, config: &Config, declared: &Declared
         let names: Vec<&[u8]> = lines.iter().map(|line| &*line.words[0]).collect();
         users.remove_roles(&names).expect("no user has a role yet");
         for line in lines {
-            users.declare_role(&line.words, all_channels).map_err(|reason| LoadError::at(&line.place, reason))?;
+            users.declare_role(&line.words, all_channels).map_err(|reason| LoadError::at(&line.location, reason))?;
             if source == INCLUDED {
                 users.note_included_role(&line.words[0], config.redis_version);
             }
@@ -30,10 +30,13 @@ pub(super) fn declared(registry: &Registry, config: &Config, declared: &Declared
         for line in lines {
             let name = &line.words[0];
             if !names.insert(name) {
-                return Err(LoadError::at(&line.place, "Duplicate user found. A user can only be defined once in config files"));
+                return Err(LoadError::at(
+                    &line.location,
+                    "Duplicate user found. A user can only be defined once in config files",
+                ));
             }
             users.remove(name);
-            users.declare(&line.words, all_channels).map_err(|reason| LoadError::at(&line.place, reason))?;
+            users.declare(&line.words, all_channels).map_err(|reason| LoadError::at(&line.location, reason))?;
             if source == INCLUDED {
                 users.note_included_user(name, config.redis_version);
             }
@@ -50,7 +53,7 @@ pub(super) fn declared(registry: &Registry, config: &Config, declared: &Declared
 fn by_source(lines: &[Declaration]) -> [Vec<&Declaration>; 3] {
     let mut sources: [Vec<_>; 3] = Default::default();
     for line in lines {
-        let source = match line.place.origin {
+        let source = match line.location.origin {
             Origin::Included(_) => INCLUDED,
             Origin::Main => 1,
             Origin::CommandLine | Origin::Variable(_) => 2,

@@ -1,7 +1,7 @@
 //! The last events of the process, for the status page: failovers, role changes, full synchronizations, failed saves.
 //!
 //! Like the log, the list belongs to the process, so an embedded Sentinel's events stand among its node's. An event that repeats
-//! takes one place, so that a save that fails every five seconds does not push a failover out. A text names no key or value.
+//! takes one entry, so that a save that fails every five seconds does not push a failover out. A text names no key or value.
 
 use super::clock;
 use kvops::monitor::Event;

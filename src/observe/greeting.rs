@@ -26,7 +26,7 @@ pub(crate) fn begin(cores: usize, version: Version) {
 
 /// Logs the port once the node listens. On a terminal, and with `always-show-logo`, a log in Redis's format gets a block of lines
 /// without a time.
-pub(crate) fn show_place(mode: Mode, config: &Config) {
+pub(crate) fn show_endpoint(mode: Mode, config: &Config) {
     let on_terminal = log::is_printed() && !config.syslog_enabled && std::io::stdout().is_terminal();
     if (on_terminal || config.always_show_logo) && config.log_format == LogFormat::Legacy {
         log::append(&logo(mode, config.redis_version, config.shown_port(), std::process::id()));

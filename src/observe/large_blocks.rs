@@ -136,7 +136,7 @@ pub(super) unsafe fn free(block: *mut u8, layout: Layout) {
 pub(super) fn age() {
     if STOCK_BYTES.load(Relaxed) > 0 {
         let older = |block: *mut u8| (!block.is_null() && block.addr() % ALIGN < AGE_MAX).then(|| block.wrapping_add(1));
-        STOCK.as_flattened().iter().for_each(|place| _ = place.try_update(Relaxed, Relaxed, older));
+        STOCK.as_flattened().iter().for_each(|cell| _ = cell.try_update(Relaxed, Relaxed, older));
     }
 }
 
@@ -180,7 +180,7 @@ fn take_stocked(layout: Layout) -> Option<*mut u8> {
 
 fn take(class: usize, age_min: usize) -> Option<*mut u8> {
     let emptied = |block: *mut u8| (!block.is_null() && block.addr() % ALIGN >= age_min).then_some(null_mut());
-    let block = STOCK[class].iter().find_map(|place| place.try_update(Acquire, Relaxed, emptied).ok())?;
+    let block = STOCK[class].iter().find_map(|cell| cell.try_update(Acquire, Relaxed, emptied).ok())?;
     STOCK_BYTES.fetch_sub(class_bytes(class), Relaxed);
     Some(block.map_addr(|address| address & !(ALIGN - 1)))
 }
@@ -191,7 +191,7 @@ fn stock(block: *mut u8, layout: Layout) -> bool {
     let bytes = class_bytes(class);
     let fits = (STOCK_BYTES.fetch_add(bytes, Relaxed) + bytes) as u64 <= STOCK_BYTES_MAX.min(budget::headroom() / 4);
     let filled = |old: *mut u8| old.is_null().then_some(block);
-    let is_stocked = fits && STOCK[class].iter().any(|place| place.try_update(Release, Relaxed, filled).is_ok());
+    let is_stocked = fits && STOCK[class].iter().any(|cell| cell.try_update(Release, Relaxed, filled).is_ok());
     if !is_stocked {
         STOCK_BYTES.fetch_sub(bytes, Relaxed);
     }

@@ -43,9 +43,9 @@ fn note_contained(work: Work, report: &PanicHookInfo<'_>) {
     let count = CONTAINED.fetch_add(1, Ordering::Relaxed) + 1;
     if count <= ALL_LOGGED_MAX || count.is_power_of_two() {
         let text = report.to_string();
-        let (place, message) = text.split_once('\n').unwrap_or((&text, ""));
+        let (location, message) = text.split_once('\n').unwrap_or((&text, ""));
         let message: String = log::user_data(message).escape_debug().take(MESSAGE_CHARACTERS_MAX).collect();
-        log::warning(&format!("Contained panic {count}: a {} {place} {message}", work.name()));
+        log::warning(&format!("Contained panic {count}: a {} {location} {message}", work.name()));
     }
 }
 

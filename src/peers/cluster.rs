@@ -95,7 +95,7 @@ impl<T: Transport> Peers<T> {
         let has_no_position =
             self.machine.endpoint().is_replica() && (link.transfer(self.context.now).is_some() || link.position().is_none());
         Progress {
-            offset: if has_no_position { 0 } else { self.machine.place_of_shards().0 },
+            offset: if has_no_position { 0 } else { self.machine.offset_of_shards().0 },
             silence_ms: silence_s * 1000,
             mandate: self.majority.mandate(),
             holds_slots: self.search.delays_moves(),

@@ -16,11 +16,11 @@ use kvshard::keyspace::ClientId;
 /// The longest of these waits. The source pauses writes for at most twice as long.
 const WAIT_MAX_MS: i64 = 1000;
 
-/// Something that waits until the replicas have the stream up to `place`.
+/// Something that waits until the replicas have the stream up to `offset`.
 pub(super) struct AckWait {
     held: Held,
     asking: Asking,
-    place: Offset,
+    offset: Offset,
     until_ms: i64,
 }
 
@@ -58,29 +58,29 @@ impl<T: Transport> Peers<T> {
     /// Ends the waits that are acknowledged or overdue.
     pub(super) fn end_ack_waits(&mut self) {
         while let Some(at) =
-            self.ack_waits.iter().position(|wait| self.context.now >= wait.until_ms || self.is_replicated(wait.place))
+            self.ack_waits.iter().position(|wait| self.context.now >= wait.until_ms || self.is_replicated(wait.offset))
         {
-            let AckWait { held, asking, place, .. } = self.ack_waits.remove(at);
-            self.release(held, asking, place);
+            let AckWait { held, asking, offset, .. } = self.ack_waits.remove(at);
+            self.release(held, asking, offset);
         }
     }
 
     fn hold_for_acks(&mut self, held: Held, asking: Asking) {
         self.stream_on();
-        let place = self.machine.endpoint().offset();
-        if self.is_replicated(place) {
-            return self.release(held, asking, place);
+        let offset = self.machine.endpoint().offset();
+        if self.is_replicated(offset) {
+            return self.release(held, asking, offset);
         }
-        self.ack_waits.push(AckWait { held, asking, place, until_ms: self.context.now + WAIT_MAX_MS });
+        self.ack_waits.push(AckWait { held, asking, offset, until_ms: self.context.now + WAIT_MAX_MS });
         self.machine.request_acks(self.context.now, &mut self.outputs);
         self.settle();
     }
 
-    fn release(&mut self, held: Held, asking: Asking, place: Offset) {
+    fn release(&mut self, held: Held, asking: Asking, offset: Offset) {
         match held {
             Held::Reply(reply) => self.context.reply(asking, reply),
             Held::Order(mut question) => {
-                question.known.has_lagging_replica = !self.is_replicated(place);
+                question.known.has_lagging_replica = !self.is_replicated(offset);
                 let reply = self.ask_cluster(&question);
                 match is_order(&question, "end") && reply.starts_with(b"+") {
                     true => self.hold_for_acks(Held::Reply(reply), asking),
@@ -90,7 +90,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    fn is_replicated(&self, place: Offset) -> bool {
-        self.machine.endpoint().primary().acked_by(place) >= self.cluster.as_ref().map_or(0, Member::live_replicas)
+    fn is_replicated(&self, offset: Offset) -> bool {
+        self.machine.endpoint().primary().acked_by(offset) >= self.cluster.as_ref().map_or(0, Member::live_replicas)
     }
 }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl<T: Transport> Peers<T> {
-    /// The node starts as a primary and is about to load a data set, which ends at this place of a history.
+    /// The node starts as a primary and is about to load a data set, which ends at this position of a history.
     pub(super) fn restore(&mut self, Resumption { position, recent, unsent }: Resumption) {
         self.context.node.replication.has_unclaimed_backlog.store(true, Ordering::Relaxed);
         self.machine.restore_as_primary(self.context.now, position, &mut self.outputs);

@@ -130,7 +130,7 @@ fn replicas_attach_are_fed_and_acknowledge() {
     script.feed("SET before 1", Until::default());
     let (position, cut) = crossbeam_channel::bounded(1);
     script.take(ToPeers::Cut { for_replicas: true, position });
-    let cut = cut.recv().expect("a place");
+    let cut = cut.recv().expect("a position");
     script.take(ToPeers::Snapshot(SnapshotStep::Bytes(b"REDIS".to_vec())));
     script.take(ToPeers::Snapshot(SnapshotStep::Whole));
     let posted = script.posted(7);

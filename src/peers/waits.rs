@@ -17,44 +17,44 @@ pub(super) struct Waits {
 impl Waits {
     /// False: the client is answered at once.
     pub(super) fn begin(&mut self, context: &Context, machine: &Replicator, wait: Wait) -> bool {
-        let place = machine.written();
-        let must_wait = !answered(context, machine, &wait, place);
-        self.waits.extend(must_wait.then_some((wait, place)));
+        let offset = machine.written();
+        let must_wait = !answered(context, machine, &wait, offset);
+        self.waits.extend(must_wait.then_some((wait, offset)));
         must_wait
     }
 
     /// Answers the clients whose wait is over.
     pub(super) fn answer(&mut self, context: &Context, machine: &Replicator) {
-        self.waits.retain(|(wait, place)| !answered(context, machine, wait, *place));
+        self.waits.retain(|(wait, offset)| !answered(context, machine, wait, *offset));
     }
 
     /// See [`ToPeers::EndWait`](crate::exchange::peers::ToPeers::EndWait).
     pub(super) fn end(&mut self, context: &Context, machine: &Replicator, claimed: &Arc<AtomicBool>, answers: bool) {
         let at = self.waits.iter().position(|(wait, _)| Arc::ptr_eq(&wait.claimed, claimed));
-        if let Some((wait, place)) = at.map(|at| self.waits.swap_remove(at))
+        if let Some((wait, offset)) = at.map(|at| self.waits.swap_remove(at))
             && answers
         {
-            say_how_far(context, machine, &wait, place);
+            say_how_far(context, machine, &wait, offset);
         }
     }
 }
 
 /// Whether enough has been acknowledged; if so, answers the client, unless its core has ended the wait at the same moment.
-fn answered(context: &Context, machine: &Replicator, wait: &Wait, place: Offset) -> bool {
+fn answered(context: &Context, machine: &Replicator, wait: &Wait, offset: Offset) -> bool {
     let is_placed = |disks: &Disks| disks.mark.as_ref().is_none_or(|mark| mark.is_placed());
     let is_own_reached = |disks: &Disks| is_placed(disks) && (!disks.needs_own || is_on_disk(context, disks));
-    let is_reached = replicas_at(machine, wait, place) as u64 >= wait.replicas && wait.disks.as_ref().is_none_or(is_own_reached);
+    let is_reached = replicas_at(machine, wait, offset) as u64 >= wait.replicas && wait.disks.as_ref().is_none_or(is_own_reached);
     let answers = is_reached && !wait.claimed.swap(true, Ordering::AcqRel);
     if answers {
-        say_how_far(context, machine, wait, place);
+        say_how_far(context, machine, wait, offset);
     }
     answers
 }
 
-/// Replies with the number of replicas that have acknowledged `place` and, for WAITAOF, whether the writes are on this node's
+/// Replies with the number of replicas that have acknowledged `offset` and, for WAITAOF, whether the writes are on this node's
 /// disk.
-fn say_how_far(context: &Context, machine: &Replicator, wait: &Wait, place: Offset) {
-    let replicas = replicas_at(machine, wait, place);
+fn say_how_far(context: &Context, machine: &Replicator, wait: &Wait, offset: Offset) {
+    let replicas = replicas_at(machine, wait, offset);
     let reply = match &wait.disks {
         None => format!(":{replicas}\r\n"),
         Some(disks) => format!("*2\r\n:{}\r\n:{replicas}\r\n", u8::from(is_on_disk(context, disks))),
@@ -62,9 +62,9 @@ fn say_how_far(context: &Context, machine: &Replicator, wait: &Wait, place: Offs
     context.to_cores.tell(wait.asker.core, ToCore::Reply { to: wait.asker, reply: reply.into_bytes() });
 }
 
-fn replicas_at(machine: &Replicator, wait: &Wait, place: Offset) -> usize {
+fn replicas_at(machine: &Replicator, wait: &Wait, offset: Offset) -> usize {
     let primary = machine.endpoint().primary();
-    if wait.disks.is_none() { primary.acked_by(place) } else { primary.on_disk_of(place) }
+    if wait.disks.is_none() { primary.acked_by(offset) } else { primary.on_disk_of(offset) }
 }
 
 fn is_on_disk(context: &Context, disks: &Disks) -> bool {

@@ -17,7 +17,8 @@
 //!   Redis takes `*3junk\n`, and any two bytes after an argument;
 //! - an annotation without its line feed at the end of the file counts as truncated. Redis keeps it, and swallows with it
 //!   the head of the command it appends next;
-//! - when the first command behind an RDB is unfinished, the place to cut is the RDB's end. Redis 7.0.15 cuts the file to nothing;
+//! - when the first command behind an RDB is unfinished, the offset at which to cut is the RDB's end. Redis 7.0.15 cuts the file
+//!   to nothing;
 //! - a command is shorter than 4 GiB.
 //!
 //! The cost is one copy of the bytes. Memory is what was fed and not yet returned; a length that a file merely claims costs
@@ -602,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_ends_name_the_place_to_cut() {
+    fn truncated_ends_name_the_offset_to_cut() {
         let cases: [(&[u8], u64, bool); 9] = [
             (b"*", 27, false),
             (b"*1", 27, false),

@@ -165,13 +165,13 @@ impl Check<'_> {
         let manifest = self.manifest(path)?;
         let directory = directory_of(path);
         let count = manifest.load_order().count();
-        let place = |name: &[u8]| {
+        let locate = |name: &[u8]| {
             let path = [directory.as_bytes(), b"/", name].concat();
             (String::from_utf8_lossy(name).into_owned(), PathBuf::from(OsString::from_vec(path)))
         };
         let mut files = Vec::new();
         if let Some(base) = manifest.base() {
-            let (name, path) = place(&base.name);
+            let (name, path) = locate(&base.name);
             let begins_with_rdb = self.begins_with_rdb(&path)?;
             let format = if begins_with_rdb { "RDB" } else { "RESP" };
             self.say(&format!("Start to check BASE AOF ({format} format).\n"));
@@ -181,14 +181,14 @@ impl Check<'_> {
         if !manifest.incremental().is_empty() {
             self.say("Start to check INCR files.\n");
         }
-        let has_segments = manifest.incremental().iter().any(|entry| Line::begins(&place(&entry.name).1));
+        let has_segments = manifest.incremental().iter().any(|entry| Line::begins(&locate(&entry.name).1));
         for (index, entry) in manifest.incremental().iter().enumerate() {
-            let ((name, path), style, segment) = (place(&entry.name), "INCR AOF", Some(SegmentSeq(entry.seq)));
+            let ((name, path), style, segment) = (locate(&entry.name), "INCR AOF", Some(SegmentSeq(entry.seq)));
             let may_be_cut = has_segments || index + 1 == manifest.incremental().len();
             files.push(self.file(&Subject { name: &name, style, path: &path, may_be_cut, begins_with_rdb: false, segment })?);
         }
         if has_segments && self.to_timestamp != 0 {
-            self.check_coverage(manifest.base().map(|base| place(&base.name).1), &files)?;
+            self.check_coverage(manifest.base().map(|base| locate(&base.name).1), &files)?;
         }
         self.cut_dependents(&mut files)?;
         self.cut_all(&files)?;
@@ -526,8 +526,8 @@ impl Text {
             if window.is_empty() {
                 break;
             }
-            for (place, byte) in argument.first.iter_mut().skip(argument.read as usize).zip(window) {
-                *place = *byte;
+            for (target, byte) in argument.first.iter_mut().skip(argument.read as usize).zip(window) {
+                *target = *byte;
             }
             for &byte in &window[window.len().saturating_sub(2)..] {
                 argument.last = [argument.last[1], byte];
@@ -611,37 +611,37 @@ mod tests {
 
     #[test]
     fn a_tail_is_cut_after_a_yes() {
-        let place = TestFolder::new();
-        let path = place.write("a", &[PING, b"*1\r\n$4\r\nPI"].concat());
+        let folder = TestFolder::new();
+        let path = folder.write("a", &[PING, b"*1\r\n$4\r\nPI"].concat());
         let analysis = "Start checking Old-Style AOF\n0x              16: Expected to read 6 bytes, got 2 bytes\n\
                         AOF analyzed: filename=a, size=24, ok_up_to=14, ok_up_to_line=6, diff=10\n";
         let question =
             format!("{analysis}This will shrink the AOF a from 24 bytes, with 10 bytes, to 14 bytes\nContinue? [y/N]: ");
-        let (code, out) = place.check(&[&path], "", damaged);
+        let (code, out) = folder.check(&[&path], "", damaged);
         assert_eq!((code, out), (1, format!("{analysis}AOF a is not valid. Use the --fix option to try fixing it.\n")));
         for answer in ["", "\n", "n\n", "z"] {
-            assert_eq!(place.check(&["--fix", &path], answer, damaged), (1, format!("{question}Aborting...\n")));
+            assert_eq!(folder.check(&["--fix", &path], answer, damaged), (1, format!("{question}Aborting...\n")));
         }
-        let fixed = place.check(&["--fix", &path], "Y", damaged);
+        let fixed = folder.check(&["--fix", &path], "Y", damaged);
         assert_eq!(fixed, (0, format!("{question}Successfully truncated AOF a\n")));
         assert_eq!(std::fs::read(&path).expect("read"), PING);
     }
 
     #[test]
     fn the_rdb_part_is_another_s() {
-        let place = TestFolder::new();
-        let base = place.write("b", b"REDIS0011");
-        let tail = place.write("t", &[b"REDIS0011", PING].concat());
-        let manifest = place.write("m", b"file b seq 1 type b\nfile i seq 1 type i\n");
-        place.write("i", PING);
-        let (code, out) = place.check(&[&tail], "", sane_after_nine);
+        let folder = TestFolder::new();
+        let base = folder.write("b", b"REDIS0011");
+        let tail = folder.write("t", &[b"REDIS0011", PING].concat());
+        let manifest = folder.write("m", b"file b seq 1 type b\nfile i seq 1 type i\n");
+        folder.write("i", PING);
+        let (code, out) = folder.check(&[&tail], "", sane_after_nine);
         let expected = "Start checking Old-Style AOF\n[rdb]\nRDB preamble is OK, proceeding with AOF tail...\n\
                         AOF analyzed: filename=t, size=23, ok_up_to=23, ok_up_to_line=4, diff=0\nAOF t is valid\n";
         assert_eq!((code, out.as_str()), (0, expected));
-        let (code, out) = place.check(&[&base], "", damaged);
+        let (code, out) = folder.check(&[&base], "", damaged);
         assert_eq!((code, out.as_str()), (1, "Start checking Old-Style AOF\nRDB preamble of AOF file is not sane, aborting.\n"));
-        assert_eq!(place.check(&[&manifest], "", damaged).0, 1);
-        assert_eq!(place.check(&[&manifest], "", sane_after_nine).0, 0);
+        assert_eq!(folder.check(&[&manifest], "", damaged).0, 1);
+        assert_eq!(folder.check(&[&manifest], "", sane_after_nine).0, 0);
     }
 
     #[test]
@@ -670,10 +670,10 @@ mod tests {
             "*1\r\n", "*2\r\n", "$4\r\n", "PING\r\n", "*1\r\n$5\r\nMULTI\r\n", "*1\r\n$4\r\nexec\r\n", "#TS:5\r\n", "#TS:", "$-1\r\n", "\0",
             "file a seq 1 type i\n", "REDIS", "\u{ff}", "$9223372036854775807\r\n", "*9999999999\r\n",
         ][..]), 0..20), switch in 0usize..3) {
-            let place = TestFolder::new();
-            let path = place.write("a", pieces.concat().as_bytes());
+            let folder = TestFolder::new();
+            let path = folder.write("a", pieces.concat().as_bytes());
             let arguments = [vec!["--fix", &path], vec![&path], vec!["--truncate-to-timestamp", "4", &path]];
-            let (code, out) = place.check(&arguments[switch], "y", sane_after_nine);
+            let (code, out) = folder.check(&arguments[switch], "y", sane_after_nine);
             prop_assert!(code <= 1 && out.starts_with("Start checking"));
         }
     }

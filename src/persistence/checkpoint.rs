@@ -1,4 +1,4 @@
-//! Checkpoints: the lines by which the append-only files know their place in the replication stream.
+//! Checkpoints: the lines by which the append-only files know their position in the replication stream.
 //!
 //! ```text
 //! #KVPOS:<the line's offset in its file> <primary|replica> <replication id> <offset> <database> <digest> <base> <its digest>
@@ -124,15 +124,15 @@ pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents]
     if segments.iter().any(|segment| segment.line.is_none() && !segment.is_empty()) {
         return None;
     }
-    let (checkpoint, places) = match newest_complete(segments, recovery) {
+    let (checkpoint, locations) = match newest_complete(segments, recovery) {
         Some(found) => Some(found).filter(|(checkpoint, _)| checkpoint.base.admits(base))?,
         None => (Checkpoint { position: of_base.filter(|_| first == 0)?, is_of_replica: false, base }, Vec::new()),
     };
     let mut latest =
         Latest { position: checkpoint.position, is_exact: true, is_refetchable: checkpoint.is_of_replica, cuts: BTreeMap::new() };
     for (index, segment) in segments.iter().enumerate() {
-        let place = places.iter().find(|(at, _)| segments[*at].line == segment.line).or(places.first());
-        let end = match place {
+        let location = locations.iter().find(|(at, _)| segments[*at].line == segment.line).or(locations.first());
+        let end = match location {
             Some(&(at, _)) if index < at => continue,
             Some(&(at, end)) if index == at => end,
             _ => segment.head_bytes,
@@ -146,13 +146,13 @@ pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents]
 
 /// Also returns, for each core, the index of the segment that has the checkpoint, and where.
 fn newest_complete(segments: &[Contents], recovery: &Recovery) -> Option<(Checkpoint, Vec<(usize, u64)>)> {
-    let mut places: BTreeMap<_, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
+    let mut locations: BTreeMap<_, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
     for (index, segment) in segments.iter().enumerate().rev() {
         let Some(Line { core, cores }) = segment.line else { continue };
         let kept = recovery.cuts.get(&segment.segment).unwrap_or(&segment.bytes);
         for &(end, checkpoint) in segment.trail.checkpoints.iter().rev().filter(|(end, _)| end <= kept) {
             let Position { id, offset, .. } = checkpoint.position;
-            let found = places.entry((cores, id, offset, checkpoint.is_of_replica)).or_default();
+            let found = locations.entry((cores, id, offset, checkpoint.is_of_replica)).or_default();
             found.entry(core).or_insert((index, end));
             if found.len() == cores {
                 return Some((checkpoint, found.values().copied().collect()));

@@ -97,7 +97,7 @@ impl Manifest {
                 return Err(ManifestError { fault: Fault::LongLine, line: None });
             }
             let line = trim(line);
-            let placed = entry(line).and_then(|entry| manifest.place(entry));
+            let placed = entry(line).and_then(|entry| manifest.insert_entry(entry));
             placed.map_err(|fault| ManifestError { fault, line: Some((number, line.to_vec())) })?;
         }
         match number {
@@ -212,7 +212,7 @@ impl Manifest {
         self.history.clear();
     }
 
-    fn place(&mut self, entry: Entry) -> Result<(), Fault> {
+    fn insert_entry(&mut self, entry: Entry) -> Result<(), Fault> {
         match entry.kind {
             Kind::Base if self.base.is_some() => return Err(Fault::DuplicateBase),
             Kind::Base => self.base = Some(entry),

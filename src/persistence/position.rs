@@ -1,4 +1,4 @@
-//! The position file, by which a primary that has crashed under writes finds its place in the replication stream.
+//! The position file, by which a primary that has crashed under writes finds its position in the replication stream.
 //!
 //! The peers thread writes a record before it sends anything to replicas. The record has the stream's position, where that is in
 //! each segment, and the bytes that are about to be sent. No replica is thus ahead of the last record. A start takes the record's

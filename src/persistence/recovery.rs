@@ -103,7 +103,7 @@ impl Survey {
         if ends_block { self.legacy.end_block() } else { Ok(()) }
     }
 
-    /// What the segment holds up to its end, or to the place where its tail is cut.
+    /// What the segment holds up to its end, or to the offset where its tail is cut.
     pub(crate) fn finish(self, bytes: u64) -> Contents {
         Contents { bytes, legacy: self.legacy.finish(), ..self.contents }
     }

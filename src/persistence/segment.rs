@@ -37,7 +37,7 @@ pub(crate) struct SegmentSeq(pub i64);
 pub(crate) enum Damage {
     /// Not in the form of a line or record.
     Form,
-    /// A line of a record is missing, or at the wrong place.
+    /// A line of a record is missing, or at the wrong position.
     Sequence,
     Checksum,
     /// Commands have no window, and later ones have.

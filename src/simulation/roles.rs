@@ -189,7 +189,7 @@ impl Simulation {
             // The oldest block may be from a time when `repl-backlog-size` was larger.
             let largest = if self.grammar.changes_backlog() { directives::BYTES_MAX } else { config.repl_backlog_size };
             let backlog_max = config.repl_backlog_size.max(BACKLOG_BYTES_MIN) + (largest / 16).max(16 << 10);
-            let backlog = node.replication.place().1.map_or(0, |(_, bytes)| bytes);
+            let backlog = node.replication.offset_and_backlog().1.map_or(0, |(_, bytes)| bytes);
             let saves = node.persistence.rdb().running.is_some();
             let temporary = || std::fs::read_dir(&config.dir.0).expect("its folder").flatten().map(|entry| entry.file_name());
             let wrong = [
@@ -447,7 +447,7 @@ impl Simulation {
         let facts = self.replica(heir).life().node.replication.facts();
         let reached = places.iter().rfind(|(offset, _)| *offset < facts.second_offset);
         // A full sync that ends during the promotion replaces the data and drops the backlog, but keeps the ids.
-        let has_backlog = self.replica(heir).life().node.replication.place().1.is_some();
+        let has_backlog = self.replica(heir).life().node.replication.offset_and_backlog().1.is_some();
         let is_in_history = facts.second_id == history && facts.second_offset >= began && has_backlog;
         Ok(is_in_history.then(|| reached.map_or(0, |(_, answers)| *answers)))
     }
@@ -485,7 +485,7 @@ impl Simulation {
     /// Records the node's offset if all its writes are in the stream of `history`. That stream ends when the backlog is freed.
     fn note_place(&mut self, history: ReplId, places: &mut Vec<(i64, usize)>) {
         let replication = &self.life().node.replication;
-        let is_streaming = replication.place().1.is_some() && replication.facts().id == history;
+        let is_streaming = replication.offset_and_backlog().1.is_some() && replication.facts().id == history;
         let has_all = replication.queued_bytes.load(Ordering::Relaxed) == 0 && !replication.mailbox().is_handled();
         if is_streaming && !replication.is_replica() && has_all {
             places.push((replication.offset(), self.world.borrow().answers));

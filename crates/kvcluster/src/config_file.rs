@@ -48,7 +48,7 @@ pub(super) struct Shown<'a> {
 pub(super) fn line_of(topology: &Topology, key: NodeKey, shown: &Shown<'_>) -> String {
     let node = topology.get(key);
     let Shown { id, ip, port, flags, ranges, fields } = shown;
-    let bus_port = node.place.bus_port;
+    let bus_port = node.address.bus_port;
     let hostname =
         if node.hostname.is_empty() && fields.is_empty() { String::new() } else { format!(",{}{fields}", node.hostname) };
     let primary = node.primary.map(|primary| topology.get(primary));
@@ -81,7 +81,7 @@ pub(super) fn write(
     is_unsynchronized: bool,
 ) -> String {
     let nodes = topology.iter().filter(|(_, node)| !node.is_in_handshake());
-    let lines = nodes.map(|(key, Node { id, place, flags, slots, shard_id, for_clients, is_member, .. })| {
+    let lines = nodes.map(|(key, Node { id, address, flags, slots, shard_id, for_clients, is_member, .. })| {
         let fields = &match key == topology.own_key() {
             true => shard_id.map(|id| format!(",shard-id={id}")).unwrap_or_default(),
             false => {
@@ -91,7 +91,7 @@ pub(super) fn write(
         line_of(
             topology,
             key,
-            &Shown { id: *id, ip: &place.ip, port: place.port, flags: *flags, ranges: &slots.ranges(), fields },
+            &Shown { id: *id, ip: &address.ip, port: address.port, flags: *flags, ranges: &slots.ranges(), fields },
         ) + "\n"
     });
     let mut text = lines.collect::<String>() + &format!("vars currentEpoch {current_epoch} lastVoteEpoch {last_vote_epoch}");
@@ -203,13 +203,13 @@ fn read_id(text: &str) -> Result<NodeId, String> {
 }
 
 fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
-    let [id, place, flags, primary, ping, pong, epoch, _link, slots @ ..] = words else {
+    let [id, address, flags, primary, ping, pong, epoch, _link, slots @ ..] = words else {
         return Err("a node has at least 8 fields".to_owned());
     };
     let mut node = Node::new(now, read_id(id)?, Flags::default());
     // Later versions append `name=value` fields after the host name.
-    let mut parts = place.split(',');
-    node.place = read_place(parts.next().unwrap_or_default())?;
+    let mut parts = address.split(',');
+    node.address = read_address(parts.next().unwrap_or_default())?;
     node.hostname = parts.next().filter(|name| !name.contains('=')).unwrap_or_default().to_owned();
     for (name, value) in parts.filter_map(|field| field.split_once('=')) {
         match name {
@@ -219,7 +219,7 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
             }
             "shard-id" => node.shard_id = NodeId::parse(value.as_bytes()),
             // Later versions give the plain port first, also if there is none.
-            "tls-port" if node.place.port == 0 => node.place.port = value.parse().unwrap_or(0),
+            "tls-port" if node.address.port == 0 => node.address.port = value.parse().unwrap_or(0),
             _ => node.for_clients.take_field(name, value),
         }
     }
@@ -244,7 +244,7 @@ fn read_node(now: i64, words: &[&str]) -> Result<Line, String> {
     Ok(line)
 }
 
-fn read_place(text: &str) -> Result<NodeAddress, String> {
+fn read_address(text: &str) -> Result<NodeAddress, String> {
     let wrong = || format!("'{text}' is no address");
     let (ip, ports) = text.rsplit_once(':').ok_or_else(wrong)?;
     let (port, bus_port) = ports.split_once('@').map_or((ports, None), |(port, bus_port)| (port, Some(bus_port)));

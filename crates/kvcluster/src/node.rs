@@ -187,7 +187,7 @@ pub struct Node {
     /// When the node was added to the topology.
     pub known_since_ms: i64,
     pub flags: Flags,
-    pub place: NodeAddress,
+    pub address: NodeAddress,
     pub for_clients: ClientAddress,
     /// `cluster-announce-hostname`; empty: none.
     pub hostname: String,
@@ -239,7 +239,7 @@ impl Node {
             id,
             known_since_ms: now,
             flags,
-            place: NodeAddress::default(),
+            address: NodeAddress::default(),
             for_clients: ClientAddress::default(),
             hostname: String::new(),
             human_name: String::new(),
@@ -270,7 +270,7 @@ impl Node {
 
     /// The node's address, for people.
     pub fn address(&self) -> String {
-        format!("{}:{}", self.place.ip, self.place.port)
+        format!("{}:{}", self.address.ip, self.address.port)
     }
 
     /// The node's label in log lines: its id, and its human-readable name if set.
@@ -282,13 +282,13 @@ impl Node {
     pub fn port_at(&self, core: Option<usize>, has_tls: bool, config: &Config) -> u16 {
         let ports = self.core_ports.zip(core).filter(|_| !has_tls).filter(|(ports, core)| *core < usize::from(ports.cores));
         let announced = if has_tls { self.for_clients.tls_port } else { self.for_clients.port };
-        let shared = if announced == 0 { self.place.port_with(has_tls, config) } else { announced };
+        let shared = if announced == 0 { self.address.port_with(has_tls, config) } else { announced };
         ports.map_or(shared, |(ports, core)| ports.first + core as u16)
     }
 
     /// The IP address that clients of this family are given.
     pub fn ip_for(&self, family: Family) -> String {
-        self.for_clients.ip(family).unwrap_or_else(|| self.place.ip.clone())
+        self.for_clients.ip(family).unwrap_or_else(|| self.address.ip.clone())
     }
 
     pub fn is_primary(&self) -> bool {

@@ -105,7 +105,7 @@ pub(crate) struct Head {
     /// `None`: the sender is a primary.
     pub primary: Option<NodeId>,
     /// Its `ip` is empty unless `cluster-announce-ip` is set.
-    pub place: NodeAddress,
+    pub address: NodeAddress,
     pub flags: Flags,
     /// The cluster works, as the sender sees it.
     pub is_up: bool,
@@ -141,7 +141,7 @@ pub(crate) struct Gossip {
     pub node: NodeId,
     pub ping_sent_s: u32,
     pub pong_received_s: u32,
-    pub place: NodeAddress,
+    pub address: NodeAddress,
     pub flags: Flags,
 }
 
@@ -210,7 +210,7 @@ fn text_of(field: &[u8]) -> String {
     if is_plain { String::from_utf8_lossy(text).into_owned() } else { String::new() }
 }
 
-fn place_at(bytes: &[u8], ip: usize, port: usize, bus_port: usize, second_port: usize) -> NodeAddress {
+fn address_at(bytes: &[u8], ip: usize, port: usize, bus_port: usize, second_port: usize) -> NodeAddress {
     NodeAddress {
         ip: text_of(&bytes[ip..ip + IP_BYTES]),
         port: u16_at(bytes, port),
@@ -246,7 +246,7 @@ impl Packet {
             offset: u64_at(bytes, 32),
             slots: slots_at(bytes, 80),
             primary: id_at(bytes, 2128),
-            place: place_at(bytes, 2168, 10, 2248, 2246),
+            address: address_at(bytes, 2168, 10, 2248, 2246),
             flags: Flags(u16_at(bytes, 2250)),
             is_up: bytes[2252] == 0,
             is_paused: flags & PAUSED != 0,
@@ -287,7 +287,7 @@ impl Packet {
         let kind = self.kind.expect("only known kinds are sent");
         put(0, b"RCmb");
         put(8, &VERSION.to_be_bytes());
-        put(10, &head.place.port.to_be_bytes());
+        put(10, &head.address.port.to_be_bytes());
         put(12, &(kind as u16).to_be_bytes());
         put(16, &head.current_epoch.to_be_bytes());
         put(24, &head.config_epoch.to_be_bytes());
@@ -295,9 +295,9 @@ impl Packet {
         head.sender.iter().for_each(|sender| put(40, sender.as_bytes()));
         put(80, head.slots.as_bytes());
         head.primary.iter().for_each(|primary| put(2128, primary.as_bytes()));
-        put(2168, ip_field(&head.place));
-        put(2246, &head.place.second_port.to_be_bytes());
-        put(2248, &head.place.bus_port.to_be_bytes());
+        put(2168, ip_field(&head.address));
+        put(2246, &head.address.second_port.to_be_bytes());
+        put(2248, &head.address.bus_port.to_be_bytes());
         put(2250, &head.flags.0.to_be_bytes());
         put(2252, &[u8::from(!head.is_up)]);
         put(2255, &[if head.is_of_kvcore { OF_KVCORE } else { 0 } | if head.is_of_member { OF_MEMBER } else { 0 }]);
@@ -319,20 +319,20 @@ impl Packet {
     }
 }
 
-fn ip_field(place: &NodeAddress) -> &[u8] {
-    let ip = place.ip.as_bytes();
+fn ip_field(address: &NodeAddress) -> &[u8] {
+    let ip = address.ip.as_bytes();
     &ip[..ip.len().min(IP_BYTES - 1)]
 }
 
 fn write_gossip(entry: &Gossip, out: &mut Vec<u8>) {
     let end = out.len() + GOSSIP_BYTES;
-    let ip = ip_field(&entry.place);
+    let ip = ip_field(&entry.address);
     out.extend_from_slice(entry.node.as_bytes());
     out.extend_from_slice(&entry.ping_sent_s.to_be_bytes());
     out.extend_from_slice(&entry.pong_received_s.to_be_bytes());
     out.extend_from_slice(ip);
     out.resize(out.len() + IP_BYTES - ip.len(), 0);
-    for field in [entry.place.port, entry.place.bus_port, entry.flags.0, entry.place.second_port] {
+    for field in [entry.address.port, entry.address.bus_port, entry.flags.0, entry.address.second_port] {
         out.extend_from_slice(&field.to_be_bytes());
     }
     out.resize(end, 0);
@@ -436,7 +436,7 @@ fn read_beat(body: &[u8], entries: usize, count: u16) -> Read {
             node: id_at(entry, 0)?,
             ping_sent_s: u32_at(entry, 40),
             pong_received_s: u32_at(entry, 44),
-            place: place_at(entry, 48, 94, 96, 100),
+            address: address_at(entry, 48, 94, 96, 100),
             flags: Flags(u16_at(entry, 98)),
         })
     };
@@ -467,7 +467,7 @@ mod tests {
     use kvshard::keyspace::slot::SlotId;
     use kvshard::random::Random;
 
-    fn place(port: u16) -> NodeAddress {
+    fn address(port: u16) -> NodeAddress {
         NodeAddress { ip: "10.1.2.3".to_owned(), port, bus_port: port + 10000, second_port: 0 }
     }
 
@@ -480,7 +480,7 @@ mod tests {
             offset: 1 << 40,
             slots: [1, 8000].map(SlotId).into_iter().collect(),
             primary: NodeId::parse(&[b'b'; 40]),
-            place: place(7000),
+            address: address(7000),
             flags: Flags::REPLICA,
             is_up: true,
             is_paused: false,
@@ -493,7 +493,7 @@ mod tests {
             node: id.expect("a name"),
             ping_sent_s: 1,
             pong_received_s: 2,
-            place: place(7001),
+            address: address(7001),
             flags: Flags::PRIMARY.with(Flags::FAILED),
         };
         let extensions = Extensions {

@@ -88,7 +88,7 @@ impl Cluster {
         if let Some(sender) = sender {
             self.view.topology.get_mut(sender).flags.set(Flags::NO_FAILOVER, head.flags.any(Flags::NO_FAILOVER));
             if kind == Kind::Ping && !self.view.topology.get(sender).is_in_handshake() {
-                gossip::update_place(&mut self.view, &mut self.bus, &mut self.out, sender, connection, head);
+                gossip::update_address(&mut self.view, &mut self.bus, &mut self.out, sender, connection, head);
             }
         }
         if let Some(node) = to.filter(|_| kind == Kind::Pong) {
@@ -162,7 +162,7 @@ impl Cluster {
             if let Some(known) = sender {
                 let name = self.view.topology.get(known).label();
                 self.out.log(Level::Verbose, format!("Handshake: we already know node {name}, updating the address if needed."));
-                gossip::update_place(&mut self.view, &mut self.bus, &mut self.out, known, connection, head);
+                gossip::update_address(&mut self.view, &mut self.bus, &mut self.out, known, connection, head);
                 gossip::forget(&mut self.view, &mut self.bus, &mut self.failover, &mut self.out, node);
                 return false;
             }
@@ -175,7 +175,7 @@ impl Cluster {
         } else if self.view.topology.get(node).id != name {
             let known = self.view.topology.get_mut(node);
             known.flags.set(Flags::NO_ADDRESS, true);
-            known.place = NodeAddress::default();
+            known.address = NodeAddress::default();
             let text = format!("PONG contains mismatching sender ID: {name} answers for {}", known.id);
             self.out.log(Level::Debug, text);
             self.bus.drop_link(&mut self.view, &mut self.out, connection);

@@ -1,7 +1,7 @@
 //! Reading a configuration: file, standard input and the command line's overrides, line by line.
 //!
 //! This module defines what a line means (comments, quotes, `include`, later lines win) and the error for a bad line, in the form
-//! that redis-server prints. Lines that other modules interpret (users, renamed commands, Sentinel) are kept with their place.
+//! that redis-server prints. Lines that other modules interpret (users, renamed commands, Sentinel) are kept with their location.
 //! `dir` is resolved and checked, but the process does not change to it.
 //!
 //! Two things are stricter than in Redis, which silently misreads the first and crashes on the second: a word that starts with
@@ -60,14 +60,14 @@ pub enum Origin {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Declaration {
     pub words: Vec<Vec<u8>>,
-    pub place: LineLocation,
+    pub location: LineLocation,
 }
 
 impl Declaration {
     /// Builds a declaration from a line, for tests.
     pub fn of(line: &str) -> Declaration {
         let words = words::split(line.as_bytes()).expect("a good line");
-        Declaration { words, place: LineLocation { line: 1, text: line.to_owned(), origin: Origin::Main } }
+        Declaration { words, location: LineLocation { line: 1, text: line.to_owned(), origin: Origin::Main } }
     }
 }
 
@@ -104,7 +104,7 @@ pub struct Declared {
 #[derive(Debug)]
 pub enum LoadError {
     Line {
-        place: LineLocation,
+        location: LineLocation,
         reason: String,
         hint: Option<String>,
     },
@@ -122,8 +122,8 @@ pub enum LoadError {
 
 impl LoadError {
     /// The error for a [`Declaration`] that the module interpreting it finds wrong.
-    pub fn at(place: &LineLocation, reason: impl Into<String>) -> LoadError {
-        LoadError::Line { place: place.clone(), reason: reason.into(), hint: None }
+    pub fn at(location: &LineLocation, reason: impl Into<String>) -> LoadError {
+        LoadError::Line { location: location.clone(), reason: reason.into(), hint: None }
     }
 }
 
@@ -131,14 +131,14 @@ impl fmt::Display for LoadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let heading = format!("\n*** FATAL CONFIG FILE ERROR (Redis {REDIS_VERSION}) ***\n");
         match self {
-            LoadError::Line { place: LineLocation { origin: Origin::Variable(name), text, .. }, reason, .. } => {
+            LoadError::Line { location: LineLocation { origin: Origin::Variable(name), text, .. }, reason, .. } => {
                 write!(f, "{name} sets {text}: {reason}")
             }
-            LoadError::Line { place, reason, hint } => {
-                writeln!(f, "{heading}Reading the configuration file, at line {}", place.line)?;
-                writeln!(f, ">>> '{}'", place.text)?;
+            LoadError::Line { location, reason, hint } => {
+                writeln!(f, "{heading}Reading the configuration file, at line {}", location.line)?;
+                writeln!(f, ">>> '{}'", location.text)?;
                 write!(f, "{reason}")?;
-                if let Origin::Included(file) = &place.origin {
+                if let Origin::Included(file) = &location.origin {
                     write!(f, "\nIn the included file '{}'.", file.display())?;
                 }
                 hint.iter().try_for_each(|hint| write!(f, "\n{hint}"))
@@ -213,9 +213,9 @@ fn check_embedded_sentinel(loaded: &Loaded) -> Result<(), LoadError> {
         return Err(LoadError::Whole { reason });
     }
     // The Sentinel writes its lines to the main file, so the next start would read included ones twice.
-    match declared.sentinel.iter().find(|line| matches!(line.place.origin, Origin::Included(_))) {
+    match declared.sentinel.iter().find(|line| matches!(line.location.origin, Origin::Included(_))) {
         Some(line) => {
-            Err(LoadError::at(&line.place, "The Sentinel writes such lines into the main file: they have to stand there"))
+            Err(LoadError::at(&line.location, "The Sentinel writes such lines into the main file: they have to stand there"))
         }
         None => Ok(()),
     }
@@ -340,19 +340,19 @@ impl Loader {
             if line.is_empty() || line[0] == b'#' {
                 continue;
             }
-            let place = LineLocation {
+            let location = LineLocation {
                 line: first_line + index,
                 text: String::from_utf8_lossy(line).into_owned(),
                 origin: origin.clone(),
             };
-            let words = words::split(line).ok_or_else(|| LoadError::at(&place, "Unbalanced quotes in configuration line"))?;
-            self.read_words(&words, &place)?;
+            let words = words::split(line).ok_or_else(|| LoadError::at(&location, "Unbalanced quotes in configuration line"))?;
+            self.read_words(&words, &location)?;
         }
         Ok(())
     }
 
-    fn read_words(&mut self, words: &[Vec<u8>], place: &LineLocation) -> Result<(), LoadError> {
-        let fail = |(reason, hint)| LoadError::Line { place: place.clone(), reason, hint };
+    fn read_words(&mut self, words: &[Vec<u8>], location: &LineLocation) -> Result<(), LoadError> {
+        let fail = |(reason, hint)| LoadError::Line { location: location.clone(), reason, hint };
         let Some((name, words)) = words.split_first() else {
             return Ok(());
         };
@@ -363,9 +363,9 @@ impl Loader {
         if RETIRED.iter().any(|retired| retired.as_bytes() == name) && words.len() == 1 {
             return Ok(());
         }
-        let kept = || Declaration { words: words.to_vec(), place: place.clone() };
+        let kept = || Declaration { words: words.to_vec(), location: location.clone() };
         match (name.as_slice(), words) {
-            (b"include", [path]) => return self.include(path, place),
+            (b"include", [path]) => return self.include(path, location),
             (b"rename-command", [_, _]) => self.loaded.declared.renamed_commands.push(kept()),
             (b"user", [_, ..]) => self.loaded.declared.users.push(kept()),
             (b"role", [_, ..]) => self.loaded.declared.roles.push(kept()),
@@ -404,9 +404,9 @@ impl Loader {
         Ok(())
     }
 
-    fn include(&mut self, path: &[u8], place: &LineLocation) -> Result<(), LoadError> {
+    fn include(&mut self, path: &[u8], location: &LineLocation) -> Result<(), LoadError> {
         if self.include_depth == INCLUDE_DEPTH_MAX {
-            return Err(LoadError::at(place, format!("include files nest deeper than {INCLUDE_DEPTH_MAX}")));
+            return Err(LoadError::at(location, format!("include files nest deeper than {INCLUDE_DEPTH_MAX}")));
         }
         let path = Path::new(OsStr::from_bytes(path));
         let text = read_files(&self.loaded.config.dir.0, path)?;
@@ -525,13 +525,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_others_are_kept_with_their_place() {
+    fn lines_of_others_are_kept_with_their_location() {
         let loaded =
             read("user ann on >pw #ff\n\nrename-command FLUSHALL \"\"\nsentinel monitor m 127.0.0.1 1 2").expect("known");
         assert_eq!(loaded.declared.users[0].words, [&b"ann"[..], b"on", b">pw", b"#ff"]);
         assert_eq!(loaded.declared.renamed_commands[0].words, [&b"FLUSHALL"[..], b""]);
-        assert_eq!(loaded.declared.sentinel[0].place.line, 4);
-        let later = LoadError::at(&loaded.declared.renamed_commands[0].place, "No such command in rename-command").to_string();
+        assert_eq!(loaded.declared.sentinel[0].location.line, 4);
+        let later = LoadError::at(&loaded.declared.renamed_commands[0].location, "No such command in rename-command").to_string();
         assert!(later.contains("at line 3\n>>> 'rename-command FLUSHALL \"\"'\nNo such command"), "{later}");
     }
 

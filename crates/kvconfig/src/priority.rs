@@ -1,4 +1,4 @@
-//! `maxclients-reserved` and `priority-subnets`: the last places of `maxclients` are kept for some addresses.
+//! `maxclients-reserved` and `priority-subnets`: the last connections of `maxclients` are kept for some addresses.
 
 use super::Config;
 use std::net::IpAddr;

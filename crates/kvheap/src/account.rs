@@ -123,7 +123,7 @@ impl Account {
     /// Bytes that this thread has allocated, less those that it has freed, also for other threads: only differences have a meaning.
     #[inline]
     pub fn of_this_thread(self) -> i64 {
-        LOCAL.with(|local| COUNTS[local.place()].0[self as usize].load(Relaxed))
+        LOCAL.with(|local| COUNTS[local.index()].0[self as usize].load(Relaxed))
     }
 }
 
@@ -183,27 +183,27 @@ static THREADS: AtomicUsize = AtomicUsize::new(0);
 struct Local {
     account: Cell<Account>,
     /// The thread's index in [`COUNTS`]; `usize::MAX` before its first block.
-    place: Cell<usize>,
+    index: Cell<usize>,
     /// How much the data has grown within the open scope, bytes.
     unpublished: Cell<i64>,
 }
 
 thread_local! {
-    static LOCAL: Local = const { Local { account: Cell::new(Account::Other), place: Cell::new(usize::MAX), unpublished: Cell::new(0) } };
+    static LOCAL: Local = const { Local { account: Cell::new(Account::Other), index: Cell::new(usize::MAX), unpublished: Cell::new(0) } };
 }
 
 impl Local {
     #[inline]
-    fn place(&self) -> usize {
-        if self.place.get() == usize::MAX {
-            self.place.set(THREADS.fetch_add(1, Relaxed).min(THREADS_MAX - 1));
+    fn index(&self) -> usize {
+        if self.index.get() == usize::MAX {
+            self.index.set(THREADS.fetch_add(1, Relaxed).min(THREADS_MAX - 1));
         }
-        self.place.get()
+        self.index.get()
     }
 
     #[inline]
     fn publish(&self, account: Account, bytes: i64) {
-        match COUNTS[..THREADS_MAX - 1].get(self.place.get()) {
+        match COUNTS[..THREADS_MAX - 1].get(self.index.get()) {
             // Only this thread writes here: a plain addition, visible to readers.
             Some(Counts(own)) => own[account as usize].store(own[account as usize].load(Relaxed) + bytes, Relaxed),
             None => self.publish_atomically(account, bytes),
@@ -212,7 +212,7 @@ impl Local {
 
     #[cold]
     fn publish_atomically(&self, account: Account, bytes: i64) {
-        COUNTS[self.place()].0[account as usize].fetch_add(bytes, Relaxed);
+        COUNTS[self.index()].0[account as usize].fetch_add(bytes, Relaxed);
     }
 }
 

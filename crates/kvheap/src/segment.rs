@@ -20,7 +20,7 @@ const HEADER_BYTES: usize = 8 << 10;
 /// Linux maps nothing above 48 bits unless it is asked to.
 const ADDRESSES: usize = if cfg!(miri) { 1 << 34 } else { 1 << 48 };
 
-/// A bit for each place where a segment can be. Only the pages with set bits are resident.
+/// A bit for each address at which a segment can be. Only the pages with set bits are resident.
 static IS_SEGMENT: [AtomicU64; ADDRESSES / SEGMENT_BYTES / 64] = [const { AtomicU64::new(0) }; _];
 
 /// Where a heap gets its memory.

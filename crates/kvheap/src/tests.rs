@@ -166,9 +166,9 @@ fn a_thread_fills_the_gaps_that_it_leaves_in_another_s_data() {
     let class = Class::of_size(4096).unwrap();
     let [loader, core] = [enabled(), enabled()];
     let loaded: Vec<_> = (0..64).map(|_| Stamped::new(&HEAP, &loader, class)).collect();
-    let places = loaded[0].0 - (1 << 19)..loaded[0].0 + (1 << 19);
+    let addresses = loaded[0].0 - (1 << 19)..loaded[0].0 + (1 << 19);
     loaded.into_iter().step_by(2).for_each(|block| block.free(&HEAP, &core));
-    assert!((0..32).all(|_| places.contains(&Stamped::new(&HEAP, &core, class).0)));
+    assert!((0..32).all(|_| addresses.contains(&Stamped::new(&HEAP, &core, class).0)));
 }
 
 #[test]

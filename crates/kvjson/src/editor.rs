@@ -31,13 +31,13 @@ impl<'a> Editor<'a> {
     pub fn remove(&mut self, mut locations: Vec<Location>) -> usize {
         locations.sort_unstable();
         locations.dedup_by(|later, earlier| later.starts_with(earlier));
-        let mut places: Vec<_> = locations
+        let mut targets: Vec<_> = locations
             .iter()
             .filter_map(|location| location.split_last())
             .map(|(last, parent)| (parent, *last as usize))
             .collect();
-        places.sort_unstable();
-        for siblings in places.chunk_by(|one, other| one.0 == other.0).rev() {
+        targets.sort_unstable();
+        for siblings in targets.chunk_by(|one, other| one.0 == other.0).rev() {
             let parent = siblings[0].0;
             let container = self.document.root().at(parent).expect(SUITS);
             if container.kind() == Some(Kind::Array) {
@@ -54,7 +54,7 @@ impl<'a> Editor<'a> {
                 self.edit(parent, Edit::RemoveMember(self.position(parent, &name).expect(SUITS)));
             }
         }
-        places.len()
+        targets.len()
     }
 
     /// Applies a merge patch (RFC 7396) to the node at a location. The rest is as for [`Document::edit`].

@@ -264,7 +264,7 @@ impl Page {
         (self.bytes.len() - rest.len(), links)
     }
 
-    /// The value of an entry, with its place for [`Page::put`]. The caller must replace or remove the bytes of that place.
+    /// The value of an entry, with its range for [`Page::put`]. The caller must replace or remove the bytes of that range.
     fn take(&mut self, kind: Kind, within: usize) -> (Range<usize>, usize, Document) {
         let (byte, link) = self.seek(kind, within);
         let mut rest = &self.bytes[byte..];

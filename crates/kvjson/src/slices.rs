@@ -1,7 +1,8 @@
 //! Writing a large document in slices: as text, or as the steps that build it.
 //!
-//! The place to go on is one number, an *offset* below the document's size. A large value's first and last offset belong to its quotes
-//! or brackets. Between them lie its bytes or its entries, each entry followed by the document that it links to.
+//! The position at which to go on is one number, an *offset* below the document's size. A large value's first and last offset
+//! belong to its quotes or brackets. Between them lie its bytes or its entries, each entry followed by the document that it links
+//! to.
 
 use crate::document::{Document, Large, Paged};
 use crate::escape::write_unquoted;

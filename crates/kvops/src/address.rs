@@ -28,14 +28,14 @@ impl Address {
             return Ok(Address { endpoint: Endpoint::Unix(text.into()), has_tls: false, user: None, password: None });
         }
         let (scheme, rest) = text.split_once("://").unwrap_or(("redis", text));
-        let (credentials, place) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
         let (user, password) = credentials.split_once(':').map_or((credentials, None), |(user, password)| (user, Some(password)));
         if rest.rsplit_once('?').is_some_and(|(_, query)| !query.contains('@') || query.contains("password=")) {
             return Err("has a query, which is not supported");
         }
         let endpoint = match scheme {
-            "unix" if place.starts_with('/') => Endpoint::Unix(place.into()),
-            "redis" | "rediss" | "valkey" | "valkeys" => match place.split_once('/').unwrap_or((place, "")) {
+            "unix" if location.starts_with('/') => Endpoint::Unix(location.into()),
+            "redis" | "rediss" | "valkey" | "valkeys" => match location.split_once('/').unwrap_or((location, "")) {
                 (authority, "" | "0") => tcp(authority).ok_or(MALFORMED)?,
                 _ => return Err("names a database, but all databases count"),
             },

@@ -102,7 +102,7 @@ impl Args {
     }
 }
 
-/// A connection's place in the request it is in the middle of. Between requests every field is as in `new`.
+/// A connection's position in the request it is in the middle of. Between requests every field is as in `new`.
 #[derive(Debug)]
 pub struct Parser {
     /// Arguments still to come, the current one included; 0 until the count is read.
@@ -138,7 +138,7 @@ impl Parser {
         *self = Parser::new();
     }
 
-    /// True if there is a place to continue from.
+    /// True if there is a position to continue from.
     fn is_mid_request(&self) -> bool {
         self.scanned > 0
     }

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Parts leave out the commands that only the link needs (PING, REPLCONF) and SELECTs of the database that is selected already. A part may end
-//! between MULTI and EXEC; its [`StreamPart::end`] is then the place before MULTI, from which the link continues after a lost
+//! between MULTI and EXEC; its [`StreamPart::end`] is then the offset before MULTI, from which the link continues after a lost
 //! connection.
 
 use super::history::Offset;
@@ -24,7 +24,7 @@ pub const GIVEN_MAX: usize = 8;
 /// connection.
 const WAITING_MAX: usize = 12;
 
-/// A place in the stream that is not between MULTI and EXEC.
+/// An offset in the stream that is not between MULTI and EXEC.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct StreamPosition {
     pub offset: Offset,
@@ -32,13 +32,13 @@ pub struct StreamPosition {
     pub db: u32,
 }
 
-/// Some commands of the stream, as the shards are to execute them.
+/// Consecutive commands of the stream, ready for the shards to execute.
 #[derive(PartialEq, Eq, Debug)]
 pub struct StreamPart {
     pub bytes: Vec<u8>,
     /// The database that is selected before them.
     pub db: u32,
-    /// The place in the stream that the shards have reached when they have executed the part.
+    /// The offset in the stream that the shards have reached when they have executed the part.
     pub end: StreamPosition,
 }
 
@@ -52,7 +52,7 @@ pub(super) struct Applying {
     given: VecDeque<StreamPosition>,
     /// The position up to which commands have been read from the stream.
     fetched: StreamPosition,
-    /// The database that is selected at the place the shards have reached.
+    /// The database that is selected at the offset the shards have reached.
     applied_db: u32,
     /// MULTI was added, and its EXEC was not yet.
     in_block: bool,
@@ -82,7 +82,7 @@ impl Applying {
         self.applied_db
     }
 
-    /// Adds the command at `range` of the link's buffer. Call [`Applying::copy_from`] before that changes.
+    /// Adds the command at `range` of the link's buffer. Call [`Applying::copy_from`] before the buffer changes.
     pub(crate) fn add(&mut self, fetched: Fetched, range: Range<usize>, buffer: &[u8]) {
         let is_full = self.waiting.back().is_none_or(|part| part.bytes.len() + self.uncopied.len() >= PART_BYTES);
         if is_full || self.uncopied.end != range.start || self.selected != fetched.db || fetched.kind == Kind::Discard {

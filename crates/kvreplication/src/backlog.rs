@@ -34,9 +34,10 @@ const BLOCK_BYTES_MIN: usize = 16 << 10;
 /// When appending while a [`Chunk`] of the last block is lent: a block shorter than this is copied and extended; otherwise a new
 /// block is started.
 const COPIED_BYTES_MAX: usize = 4 << 10;
-/// A shorter batch is copied. Short in builds for tests, so that the simulated node keeps batches.
+/// A batch shorter than this is copied into the last block instead of becoming a block itself. Debug builds have a low limit, so
+/// that the simulated node's batches become blocks too.
 const BATCH_BYTES_MIN: usize = if cfg!(debug_assertions) { 200 } else { 2 << 10 };
-/// So is one that fills more blocks: they are freed only together.
+/// A batch that would fill more blocks than this is copied too, because blocks that share one buffer are freed only together.
 const BATCH_BLOCKS_MAX: usize = 4;
 
 /// Bytes to be sent. Cheap to clone: clones, and chunks of the same block of a backlog, share their memory.
@@ -162,8 +163,8 @@ impl Backlog {
     }
 
     /// Whether all bytes from this offset on are kept.
-    pub fn covers(&self, place: Offset) -> bool {
-        (self.start..=self.end).contains(&place)
+    pub fn covers(&self, offset: Offset) -> bool {
+        (self.start..=self.end).contains(&offset)
     }
 
     fn block_bytes(&self) -> usize {
@@ -194,7 +195,7 @@ impl Backlog {
         }
     }
 
-    /// Like [`Backlog::append`], but takes the memory over where that wastes little.
+    /// Like [`Backlog::append`], but uses the batch's buffer without a copy if the buffer has little unused capacity.
     pub fn append_batch(&mut self, batch: Rope) {
         let len = batch.len();
         let block_bytes = self.block_bytes();
@@ -237,20 +238,20 @@ impl Backlog {
     }
 
     /// The bytes from this offset to the end of their block, `bytes_max` at most; `None` if no byte follows, or if they are not kept.
-    pub fn chunk(&self, place: Offset, bytes_max: usize) -> Option<Chunk> {
-        if place < self.start || place >= self.end {
+    pub fn chunk(&self, offset: Offset, bytes_max: usize) -> Option<Chunk> {
+        if offset < self.start || offset >= self.end {
             return None;
         }
-        let block = self.blocks.get(self.blocks.partition_point(|block| block.end() <= place))?;
-        let from = place.since(block.start) as usize;
+        let block = self.blocks.get(self.blocks.partition_point(|block| block.end() <= offset))?;
+        let from = offset.since(block.start) as usize;
         let to = block.bytes.len().min(from.saturating_add(bytes_max));
         Some(Chunk { bytes: block.bytes.clone(), range: from..to })
     }
 
     /// All bytes from this offset on, block by block.
-    pub fn since(&self, place: Offset) -> impl Iterator<Item = &[u8]> {
-        let first = self.blocks.partition_point(|block| block.end() <= place);
-        self.blocks.iter().skip(first).map(move |block| block.bytes.get(place.since(block.start) as usize..).unwrap_or_default())
+    pub fn since(&self, offset: Offset) -> impl Iterator<Item = &[u8]> {
+        let first = self.blocks.partition_point(|block| block.end() <= offset);
+        self.blocks.iter().skip(first).map(move |block| block.bytes.get(offset.since(block.start) as usize..).unwrap_or_default())
     }
 }
 
@@ -268,9 +269,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The byte at each place of a long stream.
-    fn byte(place: u64) -> u8 {
-        (place.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56) as u8
+    /// The byte at each offset of a long stream.
+    fn byte(offset: u64) -> u8 {
+        (offset.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 56) as u8
     }
 
     fn text(from: u64, len: u64) -> Vec<u8> {
@@ -357,22 +358,22 @@ mod tests {
             from in 0u64..300_000,
             step in 1usize..50_000,
         ) {
-            let (mut backlog, mut end, mut place) = (Backlog::new(wanted, Offset(7)), 7, None);
+            let (mut backlog, mut end, mut offset) = (Backlog::new(wanted, Offset(7)), 7, None);
             for len in appended {
                 match len % 2 {
                     0 => backlog.append(&text(end, len)),
                     _ => backlog.append_batch(text(end, len).into()),
                 }
                 end += len;
-                if place.is_none() && backlog.covers(Offset(from)) {
-                    place = Some(Offset(from));
+                if offset.is_none() && backlog.covers(Offset(from)) {
+                    offset = Some(Offset(from));
                 }
-                backlog.trim(place);
-                if let Some(place) = &mut place {
-                    prop_assert!(backlog.covers(*place));
-                    if let Some(chunk) = backlog.chunk(*place, step) {
-                        prop_assert_eq!(&*chunk, &text(place.0, chunk.len() as u64)[..]);
-                        *place = place.plus(chunk.len() as u64);
+                backlog.trim(offset);
+                if let Some(offset) = &mut offset {
+                    prop_assert!(backlog.covers(*offset));
+                    if let Some(chunk) = backlog.chunk(*offset, step) {
+                        prop_assert_eq!(&*chunk, &text(offset.0, chunk.len() as u64)[..]);
+                        *offset = offset.plus(chunk.len() as u64);
                     }
                 }
                 prop_assert_eq!(backlog.end(), Offset(end));

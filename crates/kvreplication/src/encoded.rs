@@ -7,10 +7,11 @@ use kvshard::effects::{Effect, write_groups};
 use kvshard::effects::{Sink, select, write_command};
 use kvshard::rope::Rope;
 
-/// The room for one batch, and the length from which it takes no further group. Larger blocks of ever different sizes would not be reused.
+/// The capacity of one batch, and the length from which a batch accepts no further group of effects. The allocator would not
+/// reuse larger buffers of varying sizes.
 const BATCH_BYTES: usize = 64 << 10;
 const BATCH_BYTES_MIN: usize = BATCH_BYTES - BATCH_BYTES / 16;
-/// At least what MULTI and EXEC take.
+/// An upper bound for the bytes of a MULTI and its EXEC.
 const GROUP_BYTES: usize = 32;
 
 /// Effects as bytes of the stream. Only the SELECT of their first database is missing, as it depends on what precedes them.
@@ -76,7 +77,7 @@ impl Encoded {
         self.last_db = next.last_db;
     }
 
-    /// Like [`Encoded::write_to`], without a copy: the SELECT, which may be empty, and these bytes.
+    /// Like [`Encoded::write_to`], without a copy. Returns the SELECT, which may be empty, and the effects' bytes.
     pub fn into_stream(self, selected: &mut Option<usize>) -> [Rope; 2] {
         let mut head = Vec::new();
         select(self.first_db, selected, &mut head);

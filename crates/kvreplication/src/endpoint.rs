@@ -27,7 +27,7 @@ pub struct Endpoint {
     pub(super) failover: Option<Failover>,
 }
 
-/// What the caller is to do, in this order.
+/// An action for the caller, which must carry out the outputs in their order.
 #[derive(Debug)]
 pub enum Output {
     /// For the replicas; never [`primary::Output::Feed`].
@@ -47,7 +47,7 @@ impl Endpoint {
         Endpoint { primary, link, is_merging: false, may_diverge_from: None, discarded_bytes: 0, failover: None }
     }
 
-    /// For INFO, ROLE and the like.
+    /// The side towards this node's replicas, for INFO, ROLE and the like.
     pub fn primary(&self) -> &Primary {
         &self.primary
     }
@@ -82,7 +82,7 @@ impl Endpoint {
         }
     }
 
-    /// The node starts as a replica. `stored`: the place of the data set that it has loaded, if the RDB file names one.
+    /// The node starts as a replica. `stored`: the position of the data set that it has loaded, if the RDB file names one.
     pub fn start_as_replica(&mut self, now: i64, primary: Address, stored: Option<Position>, out: &mut Vec<Output>) {
         if let Some(stored) = stored {
             self.primary.restore_as_replica(stored);
@@ -90,7 +90,7 @@ impl Endpoint {
         self.follow(now, primary, stored, out);
     }
 
-    /// The node starts as a primary with a data set whose RDB file names its place in a history.
+    /// The node starts as a primary with a data set whose RDB file names its position in a history.
     pub fn restore_as_primary(&mut self, now: i64, stored: Position, out: &mut Vec<Output>) {
         self.with_primary(out, |primary, out| primary.restore(now, stored, out));
     }
@@ -111,7 +111,7 @@ impl Endpoint {
         self.with_primary(out, |primary, out| primary.begin_round(now, out))
     }
 
-    /// Whether a group decides on the node's role.
+    /// Whether a group of `replication-commit majority` decides on the node's role.
     pub(super) fn is_in_group(&self) -> bool {
         self.link.trust() != link::Trust::Any
     }
@@ -119,7 +119,7 @@ impl Endpoint {
     /// Creates the backlog before the first replica asks for it.
     pub(super) fn create_backlog(&mut self, out: &mut Vec<Output>) {
         if !self.is_replica() {
-            // The shards' commands were not counted.
+            // Without a backlog the offset did not count the shards' commands, so the old id does not describe the data.
             self.primary.change_id();
         }
         self.with_primary(out, Primary::need_backlog);
@@ -280,7 +280,8 @@ impl Endpoint {
         out.extend(said.into_iter().filter(|output| !is_feed(output)).map(Output::Replicas));
     }
 
-    /// The place of the node's data in its history, as an RDB file stores it. `merged_db`: the database selected at the end of a primary's stream.
+    /// The position of the node's data in its history, as an RDB file stores it. `merged_db`: the database selected at the end of
+    /// a primary's stream.
     pub fn position(&self, merged_db: Option<usize>) -> Option<Position> {
         let history = self.primary.history();
         let own = || Position { id: history.id(), offset: history.offset(), db: merged_db.unwrap_or_default() as u32 };

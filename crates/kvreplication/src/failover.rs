@@ -174,7 +174,7 @@ impl Endpoint {
             return;
         }
         let (end, has_asked) = (self.offset(), failover.getack.is_some());
-        // The answer to GETACK has the offset before it.
+        // A replica answers GETACK with the offset at which that GETACK begins.
         let enough = failover.getack.filter(|(_, behind)| *behind == end).map_or(end, |(before, _)| before);
         let has_all = |facts: &ReplicaFacts| {
             let is_eligible = (facts.member.is_some() || !self.is_in_group())

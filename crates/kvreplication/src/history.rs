@@ -1,8 +1,9 @@
 //! The replication id and offset of a node: which history its data belongs to, and how much of it the node has.
 //!
-//! A *replication id* names a history: a stream of commands. An [`Offset`] is a place in it. Two nodes at the same offset of the same history hold
-//! the same data. A replica that is promoted takes a new id, as the old primary may continue the old history differently. The old id becomes its
-//! *second id*, valid up to the offset of the promotion, so that the other replicas of the old primary can continue from the promoted node.
+//! A *replication id* names a history: a stream of commands. An [`Offset`] is a byte position in it. Two nodes at the same offset
+//! of the same history hold the same data. A replica that is promoted takes a new id, as the old primary may continue the old
+//! history differently. The old id becomes its *second id*, valid up to the offset of the promotion, so that the other replicas
+//! of the old primary can continue from the promoted node.
 //!
 //! ```text
 //! old primary   ───────id a──────────────▶ ✕ (writes that no replica has)
@@ -11,8 +12,9 @@
 //! ```
 //!
 //! kvcore up to 0.3.0 could send a stream with a key's changes in a wrong order, so its nodes may hold different data at the same
-//! offset. Later releases therefore end their ids in [`ID_TAG`]. An id without it is Redis's, Valkey's or of such a release. The node
-//! lets others continue from that history only if it has had it from a primary that is known not to be such a release.
+//! offset. Later releases therefore end their ids in [`ID_TAG`]. An id without the tag comes from Redis, Valkey or kvcore up to
+//! 0.3.0. The node lets others continue from such a history only if it got the history from a primary that is known not to be
+//! kvcore up to 0.3.0.
 //!
 //! This file knows nothing of connections, and takes the random bytes for ids from its callers.
 
@@ -74,7 +76,7 @@ impl fmt::Debug for ReplId {
     }
 }
 
-/// A place in a history: the number of bytes before it. PSYNC names the next byte instead, which is one more.
+/// A byte position in a history: the number of bytes before it. PSYNC names the next byte instead, which is one more.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Offset(pub u64);
 
@@ -101,12 +103,12 @@ impl fmt::Display for Offset {
     }
 }
 
-/// The place of a data set in a history.
+/// The position of a data set in a history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Position {
     pub id: ReplId,
     pub offset: Offset,
-    /// The database that is selected in the stream at that place.
+    /// The database that is selected in the stream at that position.
     pub db: u32,
 }
 
@@ -173,7 +175,7 @@ impl History {
         self.has_diverged = true;
     }
 
-    /// To be called when the link to a primary comes up.
+    /// Records whether the primary sends its writes in the right order. Call this when the link to a primary comes up.
     pub fn trust_primary(&mut self, is_trusted: bool) {
         self.is_primary_trusted = is_trusted;
     }
@@ -223,8 +225,8 @@ impl History {
         *self = History { offset, ..History::new(id) };
     }
 
-    /// A node starts as a primary with a data set whose RDB file names this place. Its own history begins there, and the stored id becomes the
-    /// second if it is tagged: nothing else tells a file of Redis from one of kvcore 0.3.0.
+    /// A node starts as a primary with a data set whose RDB file names this position. Its own history begins there, and the
+    /// stored id becomes the second if it is tagged: nothing else tells a file of Redis from one of kvcore 0.3.0.
     pub fn restore_as_primary(&mut self, stored: Position) {
         if stored.id.is_tagged() {
             self.second_id = stored.id;
@@ -258,7 +260,7 @@ pub fn signed(offset: u64) -> i64 {
     i64::try_from(offset).unwrap_or(i64::MAX)
 }
 
-/// Collects the auxiliary fields of an RDB file that name the data set's place.
+/// Collects the auxiliary fields of an RDB file that name the data set's position.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct StoredPosition {
     id: Option<ReplId>,
@@ -280,7 +282,8 @@ impl StoredPosition {
         }
     }
 
-    /// The place, if all three fields were there and valid. `repl-stream-db` is -1 if no database was selected, which is not valid.
+    /// The position, if all three fields were there and valid. `repl-stream-db` is -1 if no database was selected, which is not
+    /// valid.
     pub fn position(&self) -> Option<Position> {
         Some(Position { id: self.id.filter(|id| *id != ReplId::NONE)?, offset: Offset(self.offset?), db: self.db? })
     }

@@ -26,7 +26,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 
-/// Where work stands in the order of all commands.
+/// The position of a command in the order of all commands.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank {
     /// The number of the post that has brought the work, among all posts of the node.
@@ -37,13 +37,13 @@ pub struct Rank {
 }
 
 impl Rank {
-    /// Behind the transaction's commands, and before the next transaction.
+    /// The rank after all commands of this transaction, and before the next transaction.
     #[inline]
     pub fn end(self) -> Rank {
         Rank { command: u32::MAX, ..self }
     }
 
-    /// Moves an [end](Rank::end) on to that of `other`, unless it is behind that already.
+    /// Raises this rank, which is a transaction's [end](Rank::end), to the end of the transaction of `other`. Never lowers it.
     #[inline]
     pub fn advance_past(&mut self, other: Rank) {
         if (other.post, other.txn) >= (self.post, self.txn) {
@@ -52,7 +52,7 @@ impl Rank {
     }
 }
 
-/// What a run of effects belongs to.
+/// The kind of work that has produced a run of effects.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum RunKind {
     /// Commands and transactions that have run on one shard.
@@ -79,7 +79,7 @@ pub struct EffectRun {
 pub struct RankedEffects {
     pub core: ShardId,
     pub effects: Effects,
-    /// They cover all effects.
+    /// The runs into which `effects` is divided; each effect is in one.
     pub runs: Vec<EffectRun>,
 }
 
@@ -102,14 +102,14 @@ impl RankedEffects {
 struct Unit {
     rank: Rank,
     kind: RunKind,
-    /// Its part of all effects, which are in the order of execution for each key.
+    /// The unit's range in the list of all effects. That list has each key's changes in the order of their execution.
     effects: Range<usize>,
-    /// The highest rank of a change that was made to one of its keys before it.
+    /// The highest rank among the changes to this unit's keys that were executed before the unit.
     follows: Rank,
 }
 
 impl Unit {
-    /// Whether its rank puts it ahead of an earlier change of one of its keys.
+    /// Whether sorting by rank would put this unit ahead of an earlier change of one of its keys.
     fn is_reversed(&self) -> bool {
         self.follows > self.rank
     }
@@ -123,7 +123,7 @@ impl Unit {
     }
 }
 
-/// Like [`merge`], for a reader that does not get some effects.
+/// Like [`merge`], but leaves out the effects for which `is_hidden` holds.
 pub fn merge_without(all: &[RankedEffects], is_hidden: impl Fn(Hidden) -> bool + Copy) -> Vec<Encoded> {
     let hidden = || all.iter().flat_map(|ranked| ranked.effects.hidden());
     if hidden().all(is_hidden) {
@@ -238,7 +238,7 @@ fn note_earlier_changes(units: &mut [Unit], flat: &[Effect<'_>]) {
 
 /// How many of the first units, which are sorted by rank, have to be one transaction in the stream.
 fn group_len(units: &[Unit]) -> usize {
-    // The highest rank that one of the units so far has to follow, although its own is lower.
+    // The highest `follows` among the reversed units so far. The transaction must include all units up to that rank.
     let mut awaited = None;
     let is_inside = |[unit, next]: &[Unit; 2]| {
         awaited = awaited.max(unit.is_reversed().then_some(unit.follows));

@@ -33,7 +33,7 @@ pub struct Mode {
     pub is_replica: bool,
 }
 
-/// What the caller is to do, in this order.
+/// An action for the caller, which must carry out the outputs in their order.
 #[derive(Debug)]
 pub enum Output {
     /// For the replicas. Never [`primary::Output::Feed`].
@@ -88,7 +88,8 @@ pub struct Replicator {
     load: Load,
     /// Number of aborted loads for which a call of [`Replicator::loaded`] is still expected.
     loads_given_up: usize,
-    /// The node is shutting down, so its files are to have all that it acknowledges.
+    /// The replica is shutting down and reads no further commands, so that its files will hold every write that it has
+    /// acknowledged.
     is_stream_stopped: bool,
 
     // ---- the shards' mode ----
@@ -143,24 +144,26 @@ impl Replicator {
     }
 
     /// The offset that the shards have reached. Exact only while they are held and execute nothing.
-    pub fn place_of_shards(&self) -> Offset {
+    pub fn offset_of_shards(&self) -> Offset {
         if self.endpoint.is_replica() { self.endpoint.link().applied() } else { self.endpoint.offset() }
     }
 
-    /// The shards' place with the replication id, as an RDB file stores it; `None`: there is no stream, or the shards do not send all commands to
-    /// it yet. Data that lacks writes is at no place of any history: it gets [`ReplId::NONE`], so that no restart continues from it.
+    /// The shards' offset with the replication id, as an RDB file stores them. `None`: there is no stream, or the shards do not
+    /// send all commands to it yet. Data that lacks writes matches no offset of any history, so it gets [`ReplId::NONE`] and no
+    /// restart continues from it.
     pub fn position(&self) -> Option<Position> {
         let position = self.endpoint.position(self.selected)?;
         match self.endpoint.is_replica() {
             true if self.endpoint.link().skipped_writes() > 0 => {
-                Some(Position { id: ReplId::NONE, offset: self.place_of_shards(), db: self.applying.applied_db() })
+                Some(Position { id: ReplId::NONE, offset: self.offset_of_shards(), db: self.applying.applied_db() })
             }
-            true => Some(Position { offset: self.place_of_shards(), db: self.applying.applied_db(), ..position }),
+            true => Some(Position { offset: self.offset_of_shards(), db: self.applying.applied_db(), ..position }),
             false => self.feeds.then_some(position),
         }
     }
 
-    /// The shards' position once they have executed the parts that they were given. `None` also while it is about to change otherwise.
+    /// The shards' position once they have executed the parts that they were given. `None` if there is no position, or if fed
+    /// commands, a mode switch or a load are about to change it.
     pub fn next_position(&self) -> Option<Position> {
         let is_steady = self.fed.is_empty() && self.ordered.is_none() && matches!(self.load, Load::None | Load::Saved);
         let position = self.position().filter(|_| is_steady)?;
@@ -192,7 +195,7 @@ impl Replicator {
         self.is_stream_stopped = self.endpoint.is_replica();
     }
 
-    /// No shutdown is under way any more.
+    /// Undoes [`Replicator::stop_stream`] when no shutdown is under way any more.
     pub fn resume_stream(&mut self) {
         self.is_stream_stopped = false;
     }
@@ -206,7 +209,7 @@ impl Replicator {
         self.act(now, out, |endpoint, said| endpoint.restore_as_primary(now, stored, said));
     }
 
-    /// The node has started as a replica and has loaded its data set. `stored`: the data set's place, if its file names one.
+    /// The node has started as a replica and has loaded its data set. `stored`: the data set's position, if its file names one.
     pub fn start_as_replica(&mut self, now: i64, primary: Address, stored: Option<Position>, out: &mut Vec<Output>) {
         self.applying.stand_in(stored.map_or(0, |stored| stored.db));
         self.act(now, out, |endpoint, said| endpoint.start_as_replica(now, primary, stored, said));
@@ -266,7 +269,7 @@ impl Replicator {
         self.act(now, out, |endpoint, said| endpoint.begin_round(now, said))
     }
 
-    /// Makes sure that other members can continue from this node's data.
+    /// Creates the backlog if there is none, so that other members of the group can continue from this node's data.
     pub fn keep_backlog(&mut self, now: i64, out: &mut Vec<Output>) {
         let has_data = !self.endpoint.is_replica() || self.endpoint.link().position().is_some();
         if has_data && !self.endpoint.primary().is_fed() && !self.is_changing() {
@@ -428,7 +431,7 @@ impl Replicator {
     /// gets a new SELECT.
     pub fn snapshot_begun(&mut self, now: i64, out: &mut Vec<Output>) {
         self.selected = None;
-        let at = self.place_of_shards();
+        let at = self.offset_of_shards();
         self.step_replicas(now, primary::Input::SnapshotBegun { at }, out);
     }
 

@@ -18,7 +18,7 @@ const HARMLESS: &[&str] = &[
     "table", "tonumber", "tostring", "type", "unpack",
 ];
 
-/// A place where a script calls `redis.call` or `redis.pcall`.
+/// A location where a script calls `redis.call` or `redis.pcall`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CallSite {
     pub command: Vec<u8>,
@@ -265,7 +265,7 @@ impl<'a> Function<'a> {
     }
 }
 
-/// All places where the script with this bytecode calls a command. `None`: they cannot be told.
+/// All locations where the script with this bytecode calls a command. `None`: they cannot be told.
 pub(crate) fn call_sites(dump: &[u8]) -> Option<Vec<CallSite>> {
     let function = Function::read(dump)?;
     function.call_sites(Value::Arguments).or_else(|| function.call_sites(Value::Plain))

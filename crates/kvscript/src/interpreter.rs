@@ -161,7 +161,7 @@ impl Interpreter {
         known.map_or_else(|| self.compile(digest, source), Ok)
     }
 
-    /// All places where a script calls a command. `None`: they cannot be told without running it.
+    /// All locations where a script calls a command. `None`: they cannot be told without running it.
     pub fn call_sites(&mut self, script: Callable) -> Option<Vec<CallSite>> {
         self.host().out.clear();
         self.resume(Turn::Dump { function: script.reference });
@@ -288,7 +288,7 @@ impl Interpreter {
         &mut self.host().reply
     }
 
-    /// The command and the place for its reply at once.
+    /// The command and the buffer for its reply at once.
     pub fn exchange(&mut self) -> (Args<'_>, &mut Vec<u8>) {
         let Host { call, reply, .. } = self.host();
         (call.args(), reply)
@@ -582,11 +582,11 @@ unsafe extern "C-unwind" fn describe_error(lua: *mut lua_State) -> c_int {
         }
         // The error may be a library's constant. Its location is no state of that library.
         (*Host::of(lua)).may_change_state = true;
-        let mut place: lua_Debug = std::mem::zeroed();
-        let mut is_known = lua_getstack(lua, 1, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
+        let mut frame: lua_Debug = std::mem::zeroed();
+        let mut is_known = lua_getstack(lua, 1, &raw mut frame) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut frame) != 0;
         // A library function raised the error: report the location of its caller.
-        if is_known && *place.what == b'C' as _ {
-            is_known = lua_getstack(lua, 2, &raw mut place) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut place) != 0;
+        if is_known && *frame.what == b'C' as _ {
+            is_known = lua_getstack(lua, 2, &raw mut frame) != 0 && lua_getinfo(lua, c"nSl".as_ptr(), &raw mut frame) != 0;
         }
         if lua_type(lua, 1) != LUA_TTABLE {
             lua_createtable(lua, 0, 3);
@@ -602,9 +602,9 @@ unsafe extern "C-unwind" fn describe_error(lua: *mut lua_State) -> c_int {
             lua_replace(lua, 1);
         }
         if is_known {
-            lua_pushstring_(lua, place.source);
+            lua_pushstring_(lua, frame.source);
             lua_setfield(lua, 1, c"source".as_ptr());
-            lua_pushinteger(lua, place.currentline as lua_Integer);
+            lua_pushinteger(lua, frame.currentline as lua_Integer);
             lua_setfield(lua, 1, c"line".as_ptr());
         }
         lua_settop(lua, 1);

@@ -41,7 +41,7 @@ impl Sentinel {
         for now in 0..3 {
             for line in lines.iter().filter(|line| stage(line) == now) {
                 let words: Vec<String> = line.words.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect();
-                self.read(&words).map_err(|reason| LoadError::at(&line.place, reason))?;
+                self.read(&words).map_err(|reason| LoadError::at(&line.location, reason))?;
             }
         }
         Ok(())
@@ -264,8 +264,8 @@ impl Group {
         let mut file = Writer { lines: Vec::new(), before: &before };
         let current = self.current_address();
         // Host names and run ids come from peers, and may contain anything.
-        let place = |address: &Address| format!("{} {}", word(address.shown(by_name)), address.port);
-        file.put("monitor", format!("{} {}", place(current), options.quorum), true);
+        let endpoint = |address: &Address| format!("{} {}", word(address.shown(by_name)), address.port);
+        file.put("monitor", format!("{} {}", endpoint(current), options.quorum), true);
         let (down_after_ms, timeout_ms) = (options.down_after_ms, options.failover_timeout_ms);
         file.put("down-after-milliseconds", down_after_ms, down_after_ms != timing.default_down_after);
         file.put("failover-timeout", timeout_ms, timeout_ms != timing.default_failover_timeout);
@@ -290,10 +290,10 @@ impl Group {
             // List the old primary as a replica as soon as the new primary's promotion is confirmed.
             let address = Some(&replica.instance.address).filter(|address| !address.is_same(current));
             let address = address.unwrap_or(&self.primary.address);
-            file.put("known-replica", place(address), listed.insert(place(address)));
+            file.put("known-replica", endpoint(address), listed.insert(endpoint(address)));
         }
         for (run_id, sentinel) in &self.sentinels {
-            file.put("known-sentinel", format!("{} {}", place(&sentinel.instance.address), word(run_id)), true);
+            file.put("known-sentinel", format!("{} {}", endpoint(&sentinel.instance.address), word(run_id)), true);
         }
         for (name, new) in &options.renamed_commands {
             file.put("rename-command", format!("{} {}", word(name), word(new)), true);

@@ -283,14 +283,14 @@ impl Group {
     /// Formats an instance for event messages: `slave 10.0.0.2:6379 10.0.0.2 6379 @ mymaster 10.0.0.1 6379`.
     pub(crate) fn describe(&self, member: &Member, context: &Context) -> String {
         let by_name = context.options.announce_hostnames;
-        let place = |instance: &Instance| {
+        let endpoint = |instance: &Instance| {
             let Instance { name, address, .. } = instance;
             format!("{name} {} {}", address.shown(by_name), address.port)
         };
-        let of_member = self.instance(member).map(place).unwrap_or_default();
+        let of_member = self.instance(member).map(endpoint).unwrap_or_default();
         match member {
             Member::Primary => format!("master {of_member}"),
-            _ => format!("{} {of_member} @ {}", member.kind(), place(&self.primary)),
+            _ => format!("{} {of_member} @ {}", member.kind(), endpoint(&self.primary)),
         }
     }
 

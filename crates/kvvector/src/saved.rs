@@ -83,7 +83,7 @@ fn fingerprint(Format { element, dim, metric }: Format, Parameters { m, ef_const
 pub struct SavedGraph {
     chunks: Vec<Chunk>,
     /// Each node's chunk, and its position there.
-    places: Vec<(u32, u32)>,
+    positions: Vec<(u32, u32)>,
     is_damaged: bool,
 }
 
@@ -107,10 +107,10 @@ impl SavedGraph {
     fn try_add(&mut self, chunk: &[u8]) -> Option<()> {
         let (_, bytes) = chunk.split_first_chunk().filter(|(sum, bytes)| **sum == xxh3_64(bytes).to_le_bytes())?;
         let words: Chunk = bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
-        let [_, first, end, _] = *words.first_chunk::<HEAD_WORDS>().filter(|head| head[1] as usize == self.places.len())?;
+        let [_, first, end, _] = *words.first_chunk::<HEAD_WORDS>().filter(|head| head[1] as usize == self.positions.len())?;
         let mut at = HEAD_WORDS;
         for _ in first..end {
-            self.places.push((self.chunks.len() as u32, at.try_into().ok()?));
+            self.positions.push((self.chunks.len() as u32, at.try_into().ok()?));
             let levels = *words.get(at).filter(|&&levels| levels <= LEVELS_MAX)?;
             at += if levels == 0 { 1 } else { 4 };
             for _ in 0..levels {
@@ -122,7 +122,7 @@ impl SavedGraph {
 
     /// `None` for a free node.
     fn node(&self, number: u32) -> Option<SavedNode<'_>> {
-        let &(chunk, at) = self.places.get(number as usize)?;
+        let &(chunk, at) = self.positions.get(number as usize)?;
         let [levels @ 1..=LEVELS_MAX, next, low, high, ref words @ ..] = self.chunks[chunk as usize][at as usize..] else {
             return None;
         };
@@ -181,7 +181,7 @@ impl Restoration {
     pub(crate) fn new(saved: SavedGraph, format: Format, parameters: Parameters) -> Option<Restoration> {
         let [own, _, end, all] = *saved.chunks.last()?.first_chunk::<HEAD_WORDS>()?;
         (own == fingerprint(format, parameters) && end == all).then(|| Restoration {
-            nodes: Vec::with_capacity(saved.places.len()),
+            nodes: Vec::with_capacity(saved.positions.len()),
             saved,
             links_max: 2 * parameters.m,
             waiting: RoaringBitmap::new(),
@@ -196,7 +196,7 @@ impl Restoration {
     /// Works on one node. Returns whether the graph is adopted, or has turned out to be stale.
     pub(crate) fn step(&mut self, target: &mut Target<'_>) -> bool {
         self.phase = match self.phase {
-            Phase::Match { missing } if self.nodes.len() < self.saved.places.len() => {
+            Phase::Match { missing } if self.nodes.len() < self.saved.positions.len() => {
                 Phase::Match { missing: missing + usize::from(!self.match_next(target)) }
             }
             Phase::Match { missing } if missing * 100 > self.waiting.len() as usize * (100 - MATCHED_PERCENT_MIN) => return true,

@@ -32,11 +32,11 @@ pub fn compress(data: &[u8], limit: usize, out: &mut Vec<u8>) -> bool {
     }
 }
 
-/// `places` has the position of the last occurrence for each hash of three bytes. Its length is a power of two, and it starts as
-/// zeros: an unused slot stands for the first position, whose bytes have another hash and so do not match.
-fn compress_with(places: &mut [u32], data: &[u8], limit: usize, out: &mut Vec<u8>) -> bool {
+/// `last_seen` has the position of the last occurrence for each hash of three bytes. Its length is a power of two, and it starts
+/// as zeros: an unused slot stands for the first position, whose bytes have another hash and so do not match.
+fn compress_with(last_seen: &mut [u32], data: &[u8], limit: usize, out: &mut Vec<u8>) -> bool {
     let (start, mut literals) = (out.len(), 0);
-    while let Some((at, from)) = next_match(places, data, literals.max(1)) {
+    while let Some((at, from)) = next_match(last_seen, data, literals.max(1)) {
         let len = common_prefix(&data[from..], &data[at..data.len().min(at + MATCH_MAX)]);
         put_literals(&data[literals..], at - literals, out);
         put_match(len, at - from - 1, out);
@@ -55,15 +55,15 @@ fn compress_with(places: &mut [u32], data: &[u8], limit: usize, out: &mut Vec<u8
 }
 
 /// The first position from `start` on whose three bytes have occurred before, and where they have. Enters the positions that it
-/// passes into `places`.
+/// passes into `last_seen`.
 #[inline(always)]
-fn next_match(places: &mut [u32], data: &[u8], start: usize) -> Option<(usize, usize)> {
-    let shift = u32::BITS - places.len().trailing_zeros();
+fn next_match(last_seen: &mut [u32], data: &[u8], start: usize) -> Option<(usize, usize)> {
+    let shift = u32::BITS - last_seen.len().trailing_zeros();
     let [first, second, rest @ ..] = data.get(start..)? else { return None };
     let mut three = u32::from_le_bytes([0, *first, *second, 0]);
     for (at, &third) in (start..).zip(rest) {
         three = three >> 8 | u32::from(third) << 16;
-        let slot = &mut places[(three.wrapping_mul(0x9E37_79B1) >> shift) as usize];
+        let slot = &mut last_seen[(three.wrapping_mul(0x9E37_79B1) >> shift) as usize];
         let from = std::mem::replace(slot, at as u32) as usize;
         // `from` is before `at`, so that it has a fourth byte.
         if u32::from_le_bytes(*data.get(from..from + 4)?.first_chunk()?) & 0xFF_FFFF == three && at - from <= OFFSET_MAX {
@@ -252,7 +252,7 @@ fn copy_short_runs<'a>(mut data: &'a [u8], out: &mut [u8], mut at: usize) -> (&'
     (data, at)
 }
 
-/// Copies `run` bytes to a later place; may change the bytes behind that. `None`: they do not fit.
+/// Copies `run` bytes to a later position; may change the bytes behind that. `None`: they do not fit.
 #[inline]
 fn copy_match(out: &mut [u8], from: usize, to: usize, run: usize) -> Option<()> {
     const SHORT: usize = 16;
@@ -305,10 +305,10 @@ mod tests {
     /// The compressor as its description reads.
     fn compress_plainly(data: &[u8]) -> Vec<u8> {
         let bits = (usize::BITS - data.len().leading_zeros()).clamp(6, 14);
-        let (mut places, mut out, mut at, mut literals) = (vec![None; 1 << bits], Vec::new(), 0, 0);
+        let (mut last_seen, mut out, mut at, mut literals) = (vec![None; 1 << bits], Vec::new(), 0, 0);
         while at + MATCH_MIN <= data.len() {
             let three = u32::from_le_bytes([data[at], data[at + 1], data[at + 2], 0]);
-            let from = places[(three.wrapping_mul(0x9E37_79B1) >> (32 - bits)) as usize].replace(at);
+            let from = last_seen[(three.wrapping_mul(0x9E37_79B1) >> (32 - bits)) as usize].replace(at);
             let equal = |from: usize| data[from..].iter().zip(&data[at..]).take(MATCH_MAX).take_while(|(a, b)| a == b).count();
             match from.filter(|&from| at - from <= OFFSET_MAX && equal(from) >= MATCH_MIN) {
                 Some(from) => {

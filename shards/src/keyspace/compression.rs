@@ -80,8 +80,8 @@ impl Shard {
     pub fn expand_hot(&mut self) -> bool {
         let _account = Account::Data.enter();
         assert!(self.may_compress());
-        let Some((place, db)) = self.dbs.iter_mut().find_map(|db| Some((db.hot.pop()?, db))) else { return false };
-        db.update_at(place, expand);
+        let Some((hash, db)) = self.dbs.iter_mut().find_map(|db| Some((db.hot.pop()?, db))) else { return false };
+        db.update_at(hash, expand);
         true
     }
 }

@@ -1,7 +1,7 @@
 //! One database of a shard: a table of entries by key.
 //!
 //! A database does not know the time. Whether an entry has expired is decided in [`exec`](crate::exec), so that every use of the
-//! clock is in one place. A lookup reads one place of the table and one entry.
+//! clock is in one place. A lookup reads one chunk of the table and one entry.
 
 use super::KeyName;
 use super::entry::{Entry, OwnedEntry};
@@ -14,7 +14,7 @@ use super::view::{NewValue, Value, ValueMut};
 use crate::ShardId;
 use crate::codec::rdb::Dialect;
 use crate::random::Random;
-use crate::table::{Cursor, Place, PointerTable, Table};
+use crate::table::{Cursor, PointerTable, Table, TableHash};
 use crate::types::Identity;
 use crate::value::compressed::HOT_READS;
 use std::cell::Cell;
@@ -36,15 +36,15 @@ const CUT_STEP: usize = 32;
 /// Further hot strings wait for the next walk.
 const HOT_MAX: usize = 1024;
 
-/// Index entry of a hash or set with expiring subkeys: their earliest expiry (milliseconds since 1970), and the place of its key.
-pub(crate) type Listed = (i64, Place);
+/// Index entry of a hash or set with expiring subkeys: their earliest expiry (milliseconds since 1970), and the hash of its key.
+pub(crate) type Listed = (i64, TableHash);
 
 /// A database's values of one extension type. Their keys are not listed, as that would double the memory of the names.
 #[derive(Default)]
 struct Census {
     keys: usize,
-    /// The place of a key that the log can name. `None` from that key's removal until another one is added.
-    example: Option<Place>,
+    /// The hash of a key that the log can name. `None` from that key's removal until another one is added.
+    example: Option<TableHash>,
 }
 
 /// What a database knows of its entries beside the table.
@@ -52,8 +52,8 @@ struct Census {
 struct Listing {
     /// Hashes with expiring fields and sets with expiring members, ordered by their earliest such expiry.
     timed: BTreeSet<Listed>,
-    /// The places of the sets among them.
-    timed_sets: BTreeSet<Place>,
+    /// The hashes of the sets among them.
+    timed_sets: BTreeSet<TableHash>,
     /// The keys of streams that have producers.
     produced: BTreeSet<Box<[u8]>>,
     /// The streams that may need RDB version 14.
@@ -75,8 +75,8 @@ pub struct Db {
     pub(crate) stale_share: f64,
     /// Running average of the remaining time of keys with an expiry, in milliseconds (INFO's avg_ttl).
     pub avg_ttl_ms: i64,
-    /// The places of compressed strings that have become hot.
-    pub(super) hot: Vec<Place>,
+    /// The hashes of compressed strings that have become hot.
+    pub(super) hot: Vec<TableHash>,
     cut: CutState,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct EntryMut<'a> {
     /// Nothing else is borrowed from the entry.
     entry: Entry<'a>,
     cut: &'a mut CutState,
-    hot: &'a mut Vec<Place>,
+    hot: &'a mut Vec<TableHash>,
 }
 
 impl<'a> EntryMut<'a> {
@@ -104,17 +104,17 @@ impl<'a> EntryMut<'a> {
     #[inline]
     pub(crate) fn note_use(&mut self, key: &Key<'_>) {
         if self.entry.is_idle() {
-            EntryMut { entry: self.entry, cut: self.cut, hot: self.hot }.note_use_of_idle(key.place);
+            EntryMut { entry: self.entry, cut: self.cut, hot: self.hot }.note_use_of_idle(key.hash);
         }
     }
 
     #[cold]
-    fn note_use_of_idle(self, place: Place) {
+    fn note_use_of_idle(self, hash: TableHash) {
         // SAFETY: as in `into_value_mut`; the borrow ends with this call.
         let ValueMut::Compressed(string) = (unsafe { self.entry.value_mut() }) else { return self.entry.set_idle(false) };
         string.set_reads(string.reads().saturating_add(1));
         if string.reads() == HOT_READS && self.hot.len() < HOT_MAX {
-            self.hot.push(place);
+            self.hot.push(hash);
         }
     }
 
@@ -188,7 +188,7 @@ impl Db {
 
     #[inline]
     fn listing(&mut self, key: &Key<'_>) -> &mut Listing {
-        let at = self.hasher.home_at(key.place.position).min(self.listings.len() - 1);
+        let at = self.hasher.home_at(key.hash.position).min(self.listings.len() - 1);
         &mut self.listings[at]
     }
 
@@ -217,13 +217,13 @@ impl Db {
 
     #[inline]
     pub fn prefetch(&self, key: &Key<'_>) {
-        self.table.words().prefetch(key.place);
+        self.table.words().prefetch(key.hash);
     }
 
     /// Prefetches the key's entry. Call it some time after [`Db::prefetch`], when the table's memory has arrived.
     #[inline]
     pub fn prefetch_entry(&self, key: &Key<'_>) {
-        self.table.words().prefetch_payload(key.place);
+        self.table.words().prefetch_payload(key.hash);
     }
 
     /// Prefetches the entries of several keys, so that their cache misses overlap.
@@ -233,25 +233,25 @@ impl Db {
         keys.for_each(|key| self.prefetch_entry(key));
     }
 
-    /// Prefetches the table memory for a field or member of a large value, and returns the member's place. `None`: the key has no
+    /// Prefetches the table memory for a field or member of a large value, and returns the member's hash. `None`: the key has no
     /// such value. Call it when the entry has arrived.
     #[inline]
-    pub fn prefetch_member(&self, key: &Key<'_>, member: &[u8]) -> Option<Place> {
+    pub fn prefetch_member(&self, key: &Key<'_>, member: &[u8]) -> Option<TableHash> {
         let value = self.value(key)?;
         if let Value::Extension(value) = value {
             value.prefetch_member(member);
         }
         let table = Self::members(value)?;
-        let place = self.hasher.member(member);
-        table.prefetch(place);
-        Some(place)
+        let hash = self.hasher.member(member);
+        table.prefetch(hash);
+        Some(hash)
     }
 
-    /// Prefetches the field or member itself. Call it some time after [`Db::prefetch_member`], with the place that it returned.
+    /// Prefetches the field or member itself. Call it some time after [`Db::prefetch_member`], with the hash that it returned.
     #[inline]
-    pub fn prefetch_member_block(&self, key: &Key<'_>, place: Place) {
+    pub fn prefetch_member_block(&self, key: &Key<'_>, hash: TableHash) {
         if let Some(table) = self.value(key).and_then(Self::members) {
-            table.prefetch_payload(place);
+            table.prefetch_payload(hash);
         }
     }
 
@@ -268,12 +268,12 @@ impl Db {
 
     #[inline]
     pub(crate) fn find(&self, key: &Key<'_>) -> Option<Entry<'_>> {
-        self.table.get(key.place, |entry| entry.key() == key.bytes)
+        self.table.get(key.hash, |entry| entry.key() == key.bytes)
     }
 
     #[inline]
     pub(crate) fn find_mut(&mut self, key: &Key<'_>) -> Option<EntryMut<'_>> {
-        let entry = self.table.get(key.place, |entry| entry.key() == key.bytes)?;
+        let entry = self.table.get(key.hash, |entry| entry.key() == key.bytes)?;
         Some(EntryMut { entry, cut: &mut self.cut, hot: &mut self.hot })
     }
 
@@ -339,7 +339,7 @@ impl Db {
     /// Stores a number that [`IntegerMut::set`](super::IntegerMut::set) has refused, as if it were changed in place.
     #[cold]
     pub(crate) fn widen(&mut self, key: &Key<'_>, number: i64) {
-        self.table.update(key.place, |entry| entry.key() == key.bytes, |entry| entry.replace_value(NewValue::Integer(number)));
+        self.table.update(key.hash, |entry| entry.key() == key.bytes, |entry| entry.replace_value(NewValue::Integer(number)));
     }
 
     /// Adds an entry. Returns the entry that had the same key, if there was one.
@@ -350,14 +350,14 @@ impl Db {
         let may_need_version_14 = new.entry().may_need_version_14();
         let extension_type = new.entry().extension_type();
         let listed = listed_ms.map(|at_ms| (at_ms, new.entry().is_set()));
-        let old = match self.table.replace(key.place, |entry| entry.key() == key.bytes, new) {
+        let old = match self.table.replace(key.hash, |entry| entry.key() == key.bytes, new) {
             Ok(old) => {
                 self.has_left(key, old.entry());
                 Some(old)
             }
             Err(new) => {
                 let hasher = &self.hasher;
-                self.table.insert(key.place, new, |entry| hasher.key(entry.key()).place.position);
+                self.table.insert(key.hash, new, |entry| hasher.key(entry.key()).hash.position);
                 None
             }
         };
@@ -376,7 +376,7 @@ impl Db {
 
     /// Removes a key and returns its entry.
     pub fn take(&mut self, key: &Key<'_>) -> Option<OwnedEntry> {
-        let old = self.table.remove(key.place, |entry| entry.key() == key.bytes)?;
+        let old = self.table.remove(key.hash, |entry| entry.key() == key.bytes)?;
         self.has_left(key, old.entry());
         Some(old)
     }
@@ -401,7 +401,7 @@ impl Db {
     fn count_extension(&mut self, identity: &'static Identity, key: &Key<'_>) {
         let census = self.listing(key).extensions.entry(identity).or_default();
         census.keys += 1;
-        census.example.get_or_insert(key.place);
+        census.example.get_or_insert(key.hash);
         self.note_form(NewerForm::Extension(identity), key);
     }
 
@@ -409,21 +409,21 @@ impl Db {
     fn uncount_extension(&mut self, identity: &'static Identity, key: &Key<'_>) {
         let census = self.listing(key).extensions.get_mut(identity).expect("the value was counted when it was added");
         census.keys -= 1;
-        census.example.take_if(|place| *place == key.place);
+        census.example.take_if(|hash| *hash == key.hash);
         if census.keys == 0 {
             self.listing(key).extensions.remove(identity);
         }
     }
 
     fn list_timed(&mut self, at_ms: i64, key: &Key<'_>, is_set: bool) {
-        self.listing(key).timed.insert((at_ms, key.place));
-        self.listing(key).timed_sets.extend(is_set.then_some(key.place));
+        self.listing(key).timed.insert((at_ms, key.hash));
+        self.listing(key).timed_sets.extend(is_set.then_some(key.hash));
         self.note_form(if is_set { NewerForm::TimedSet } else { NewerForm::TimedHash }, key);
     }
 
     fn unlist_timed(&mut self, at_ms: i64, key: &Key<'_>) {
-        self.listing(key).timed.remove(&(at_ms, key.place));
-        self.listing(key).timed_sets.remove(&key.place);
+        self.listing(key).timed.remove(&(at_ms, key.hash));
+        self.listing(key).timed_sets.remove(&key.hash);
     }
 
     /// To be called when a stream has got its first producer.
@@ -468,7 +468,7 @@ impl Db {
         let has_released =
             |key: &&[u8]| matches!(self.value(&self.hasher.key(key)), Some(Value::Stream(stream)) if stream.has_released());
         let released = listing.version_14.iter().map(|key| &**key).find(has_released);
-        let timed_set = listing.timed_sets.first().and_then(|place| Some((NewerForm::TimedSet, self.key_at(*place)?)));
+        let timed_set = listing.timed_sets.first().and_then(|hash| Some((NewerForm::TimedSet, self.key_at(*hash)?)));
         let classic = timed_set.or(released.map(|key| (NewerForm::ReleasedEntries, key))).or_else(produced).or_else(timed);
         let example = |census: &Census| self.key_at(census.example?);
         let extensions = listing.extensions.iter().map(|(identity, census)| (NewerForm::Extension(identity), example(census)));
@@ -495,8 +495,8 @@ impl Db {
         Some((listed, self.key_at(listed.1)?))
     }
 
-    fn key_at(&self, place: Place) -> Option<&[u8]> {
-        self.table.get(place, |entry| self.hasher.key(entry.key()).place == place).map(|entry| entry.key())
+    fn key_at(&self, hash: TableHash) -> Option<&[u8]> {
+        self.table.get(hash, |entry| self.hasher.key(entry.key()).hash == hash).map(|entry| entry.key())
     }
 
     /// The table, for changing how entries are stored. Their keys, expiries, marks and contents must stay.
@@ -504,14 +504,14 @@ impl Db {
         (&mut self.table, &self.hasher)
     }
 
-    /// As [`Db::storage`], for the entry at a place.
-    pub(super) fn update_at<R>(&mut self, place: Place, update: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
-        self.table.update(place, |entry| self.hasher.key(entry.key()).place == place, update)
+    /// As [`Db::storage`], for the entry with this hash.
+    pub(super) fn update_at<R>(&mut self, hash: TableHash, update: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
+        self.table.update(hash, |entry| self.hasher.key(entry.key()).hash == hash, update)
     }
 
     /// Gives a key that exists another form of its value: see [`OwnedEntry::exchange`].
     pub(super) fn exchange(&mut self, key: &Key<'_>, new: OwnedEntry) -> OwnedEntry {
-        self.table.update(key.place, |entry| entry.key() == key.bytes, |entry| entry.exchange(new)).expect("the key exists")
+        self.table.update(key.hash, |entry| entry.key() == key.bytes, |entry| entry.exchange(new)).expect("the key exists")
     }
 
     /// Sets or removes the expiry of a key; false when the key does not exist.
@@ -549,7 +549,7 @@ impl Db {
     /// Writes a slice of a value that the cut has begun; false if there is none.
     pub(super) fn continue_value(&mut self) -> bool {
         let Some(key) = self.cut.cut.as_ref().and_then(|cut| cut.unfinished()) else { return false };
-        let entry = self.table.get(self.hasher.key(key).place, |entry| entry.key() == key);
+        let entry = self.table.get(self.hasher.key(key).hash, |entry| entry.key() == key);
         self.cut.write_slice(entry.expect("an entry is written before it is removed"));
         true
     }
@@ -758,14 +758,14 @@ impl Db {
     }
 
     pub fn check_invariants(&self) {
-        self.table.check_invariants(&|entry| self.hasher.key(entry.key()).place.position);
+        self.table.check_invariants(&|entry| self.hasher.key(entry.key()).hash.position);
         let volatile = self.table.iter().filter(|entry| entry.has_expiry()).count();
         let mut flagged = 0;
         self.visit_volatile(Cursor::START, usize::MAX, &mut |entry| flagged += usize::from(entry.has_expiry()));
         assert_eq!((volatile, flagged), (self.volatile(), self.volatile()));
         let listed = |entry: Entry<'_>| {
             assert!(entry.timed().is_none_or(|timed| timed.listed_ms() == timed.next()));
-            Some((entry.listed_ms()?, self.hasher.key(entry.key()).place))
+            Some((entry.listed_ms()?, self.hasher.key(entry.key()).hash))
         };
         assert!(
             self.table.iter().filter_map(listed).collect::<BTreeSet<_>>()
@@ -773,7 +773,7 @@ impl Db {
         );
         let sets = self.table.iter().filter(|entry| entry.is_set()).filter_map(listed);
         let listed_sets = self.listings.iter().flat_map(|listing| listing.timed_sets.clone());
-        assert!(sets.map(|(_, place)| place).collect::<BTreeSet<_>>() == listed_sets.collect());
+        assert!(sets.map(|(_, hash)| hash).collect::<BTreeSet<_>>() == listed_sets.collect());
         let produced = self.table.iter().filter(|entry| entry.has_producers()).map(|entry| entry.key().into());
         assert!(
             produced.collect::<BTreeSet<Box<[u8]>>>()

@@ -1,4 +1,4 @@
-//! Where a key is: its shard, and its place in a database's table.
+//! Where a key is: its shard, and its position in a database's table.
 //!
 //! ```text
 //! position   home shard │ the slot's number within that │ the key's hash
@@ -7,20 +7,20 @@
 use super::links::LinkDirectory;
 use super::shard_id::ShardId;
 use super::slot::{Partition, SlotId};
-use crate::table::{Cursor, Place};
+use crate::table::{Cursor, TableHash};
 use ahash::RandomState;
 use kvheap::Account;
 use std::sync::Arc;
 
-/// A key with its slot and its place in the table, both computed from its hash. Computed once for each command.
+/// A key with its slot and its hash for the table. Computed once for each command.
 #[derive(Clone, Copy)]
 pub struct Key<'a> {
     pub bytes: &'a [u8],
     pub slot: SlotId,
-    pub place: Place,
+    pub hash: TableHash,
 }
 
-/// Computes the places of keys. All shards of a node have the same seeds, so that a [`Key`] computed on one core is valid on
+/// Computes the hashes of keys. All shards of a node have the same seeds, so that a [`Key`] computed on one core is valid on
 /// another.
 #[derive(Clone)]
 pub struct KeyHasher {
@@ -56,7 +56,7 @@ impl KeyHasher {
 
     #[inline(always)]
     pub fn key_in_slot<'a>(&self, bytes: &'a [u8], slot: SlotId) -> Key<'a> {
-        Key { bytes, slot, place: Place::of_key(self.slot_position(slot), self.slot_bits, self.state.hash_one(bytes)) }
+        Key { bytes, slot, hash: TableHash::of_key(self.slot_position(slot), self.slot_bits, self.state.hash_one(bytes)) }
     }
 
     /// Shared by all clones.
@@ -150,15 +150,15 @@ impl KeyHasher {
         self.partition.is_merged()
     }
 
-    /// Changes the shards of keys. Their places stay.
+    /// Changes the shards of keys. Their hashes stay.
     pub fn set_merged(&mut self, is_merged: bool) {
         self.partition = self.partition.merged(is_merged);
     }
 
-    /// The place of a member or field inside a value's own table.
+    /// The hash of a member or field inside a value's own table.
     #[inline]
-    pub fn member(&self, bytes: &[u8]) -> Place {
-        Place::of_hash(self.state.hash_one(bytes))
+    pub fn member(&self, bytes: &[u8]) -> TableHash {
+        TableHash::of_hash(self.state.hash_one(bytes))
     }
 
     /// The hash function for members and fields. The tables of large values keep a copy.

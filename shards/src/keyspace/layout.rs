@@ -1,7 +1,7 @@
 //! Merges a node's shards into the first one, and splits that again.
 //!
-//! No entry moves or is read: a merged database consists of its homes' tables. Places and cursors stay valid. The cost grows only with
-//! the keys that clients watch, wait for or cache. The feed reports nothing, so the caller moves the followers.
+//! No entry moves or is read: a merged database consists of its homes' tables. Hashes and cursors stay valid. The cost grows only
+//! with the keys that clients watch, wait for or cache. The feed reports nothing, so the caller moves the followers.
 
 use super::db::Db;
 use super::slot::SlotId;

@@ -201,7 +201,7 @@ impl Cut {
         match entry.value() {
             Value::Integer(_) | Value::Short(_) | Value::Stored(_) => Method::AtOnce,
             _ if self.given_up => Method::AtOnce,
-            _ if self.place_of(entry).is_some_and(|at| self.begun[at].record.is_some()) => Method::Slices,
+            _ if self.index_of(entry).is_some_and(|at| self.begun[at].record.is_some()) => Method::Slices,
             Value::Stream(stream) if stream.elements() > ENCODED_ELEMENTS_MAX || stream.bytes() > ENCODED_BYTES_MAX => {
                 self.share_if_room(|| stream.bytes())
             }
@@ -232,16 +232,16 @@ impl Cut {
         true
     }
 
-    /// The entry's place in `begun`, where it is added now or was earlier.
+    /// The entry's index in `begun`, where it is added now or was earlier.
     fn begin(&mut self, entry: Entry<'_>) -> usize {
-        self.place_of(entry).unwrap_or_else(|| {
+        self.index_of(entry).unwrap_or_else(|| {
             self.begun.push(Begun { key: entry.key().into(), record: None });
             self.begun.len() - 1
         })
     }
 
     #[inline]
-    fn place_of(&self, entry: Entry<'_>) -> Option<usize> {
+    fn index_of(&self, entry: Entry<'_>) -> Option<usize> {
         self.begun.iter().position(|begun| *begun.key == *entry.key())
     }
 
@@ -268,7 +268,7 @@ impl Cut {
             }
             return;
         }
-        if let Some(at) = self.place_of(entry) {
+        if let Some(at) = self.index_of(entry) {
             self.begun.remove(at);
         }
         if self.given_up {

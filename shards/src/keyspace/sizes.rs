@@ -45,8 +45,8 @@ impl KeySizes {
     }
 
     pub fn add(&mut self, other: KeySizes) {
-        for (place, histogram) in other.0 {
-            let sum = self.0.entry(place).or_default();
+        for (key, histogram) in other.0 {
+            let sum = self.0.entry(key).or_default();
             histogram.into_iter().for_each(|(size, keys)| *sum.entry(size).or_default() += keys);
         }
     }

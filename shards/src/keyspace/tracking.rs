@@ -164,8 +164,8 @@ impl Tracking {
                 }
                 tracked.others.push(reader);
             }
-            Entry::Vacant(place) => {
-                place.insert(Tracked { key: key.into(), first: reader, others: Vec::new() });
+            Entry::Vacant(vacant) => {
+                vacant.insert(Tracked { key: key.into(), first: reader, others: Vec::new() });
                 self.keys += 1;
                 self.is_used = true;
             }

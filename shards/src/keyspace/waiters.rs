@@ -276,8 +276,8 @@ impl Waiters {
         *self.count(waiting.awaited) -= 1;
         for key in waiting.keys {
             let Some(queue) = self.by_key.get_mut(&key) else { continue };
-            let place = queue.waiters.iter().position(|waiter| waiter.client == client);
-            let gone = place.and_then(|place| queue.waiters.remove(place));
+            let position = queue.waiters.iter().position(|waiter| waiter.client == client);
+            let gone = position.and_then(|position| queue.waiters.remove(position));
             if queue.waiters.is_empty() {
                 self.by_key.remove(&key);
             } else if gone.is_some_and(|waiter| waiter.is_remote()) && !queue.ready {
@@ -375,9 +375,9 @@ impl Waiters {
         ready
     }
 
-    /// The waiter at `place` in a key's queue; the longest waiting is at 0.
-    pub fn waiter(&self, db: usize, key: &[u8], place: usize) -> Option<Arc<Waiter>> {
-        self.by_key.get(&Sought(db, key))?.waiters.get(place).cloned()
+    /// The waiter at `position` in a key's queue; the longest waiting is at 0.
+    pub fn waiter(&self, db: usize, key: &[u8], position: usize) -> Option<Arc<Waiter>> {
+        self.by_key.get(&Sought(db, key))?.waiters.get(position).cloned()
     }
 
     fn count(&mut self, awaited: Awaited) -> &mut usize {

@@ -5,7 +5,7 @@
 
 use super::{Db, OwnedEntry};
 use crate::defrag::Progress;
-use crate::table::{Cursor, Place, PointerTable};
+use crate::table::{Cursor, PointerTable, TableHash};
 
 /// The work of a walk. It must keep an entry's key, expiry, mark and contents.
 pub(super) trait Visitor {
@@ -28,7 +28,7 @@ pub struct Walk {
     /// `None`: the database's table has been passed.
     cursor: Option<Cursor>,
     /// The entries of the last run that need more work.
-    unfinished: Vec<(Place, Progress)>,
+    unfinished: Vec<(TableHash, Progress)>,
 }
 
 impl Default for Walk {
@@ -42,15 +42,15 @@ impl Walk {
     pub(super) fn step<V: Visitor>(&mut self, dbs: &mut [Db], visitor: &mut V) -> bool {
         while !visitor.is_spent() {
             let Some(db) = dbs.get_mut(self.db) else { return false };
-            if let Some((place, from)) = self.unfinished.pop() {
-                let next = db.update_at(place, |entry| finish(visitor, entry, from)).flatten();
-                self.unfinished.extend(next.map(|next| (place, next)));
+            if let Some((hash, from)) = self.unfinished.pop() {
+                let next = db.update_at(hash, |entry| finish(visitor, entry, from)).flatten();
+                self.unfinished.extend(next.map(|next| (hash, next)));
             } else if let Some(cursor) = self.cursor {
                 let (table, hasher) = db.storage();
                 visitor.enter(table, cursor);
                 self.cursor = table.update_some(cursor, visitor, V::selects, |visitor, entry| {
                     let next = finish(visitor, entry, Progress::START);
-                    self.unfinished.extend(next.map(|next| (hasher.key(entry.key()).place, next)));
+                    self.unfinished.extend(next.map(|next| (hasher.key(entry.key()).hash, next)));
                     !visitor.is_spent()
                 });
             } else {

@@ -264,7 +264,7 @@ impl Ratio {
     pub(crate) fn from_hex(text: &[u8]) -> Option<Ratio> {
         let (digits, exponent) = split_exponent(text, b'p')?;
         let mut ratio = Ratio { mantissa: 0, exponent, inexact: false };
-        let places = for_each_digit(digits, 16, |digit| {
+        let fraction_digits = for_each_digit(digits, 16, |digit| {
             if ratio.mantissa >> 120 == 0 {
                 ratio.mantissa = ratio.mantissa << 4 | u128::from(digit);
             } else {
@@ -272,7 +272,7 @@ impl Ratio {
                 ratio.exponent = ratio.exponent.saturating_add(4);
             }
         })?;
-        ratio.exponent = ratio.exponent.saturating_sub(4 * places);
+        ratio.exponent = ratio.exponent.saturating_sub(4 * fraction_digits);
         Some(ratio)
     }
 
@@ -309,11 +309,11 @@ fn parse_decimal(text: &[u8]) -> Option<Ratio> {
     const SMALL: i64 = 19;
     let (digits, exponent) = split_exponent(text, b'e')?;
     let (mut low, mut significant) = (0u128, 0);
-    let places = for_each_digit(digits, 10, |digit| {
+    let fraction_digits = for_each_digit(digits, 10, |digit| {
         low = low.wrapping_mul(10).wrapping_add(u128::from(digit));
         significant += i64::from(significant > 0 || digit > 0);
     })?;
-    let exponent = exponent.saturating_sub(places);
+    let exponent = exponent.saturating_sub(fraction_digits);
     if significant == 0 {
         return Some(Ratio { mantissa: 0, exponent: 0, inexact: false });
     }
@@ -395,8 +395,8 @@ fn for_each_digit(text: &[u8], radix: u32, mut visit: impl FnMut(u32)) -> Option
             visit(char::from(byte).to_digit(radix)?);
         }
     }
-    let places = point.map_or(0, |at| text.len() - at - 1);
-    (text.len() > usize::from(point.is_some())).then_some(places as i64)
+    let fraction_digits = point.map_or(0, |at| text.len() - at - 1);
+    (text.len() > usize::from(point.is_some())).then_some(fraction_digits as i64)
 }
 
 #[cfg(test)]

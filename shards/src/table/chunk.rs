@@ -147,15 +147,15 @@ fn equal_bytes(bytes: &[u8; 16], byte: u8) -> u32 {
     }
 }
 
-/// NEON has no instruction that gathers a bit of each lane. So each equal lane keeps the bit of its place, and each half is summed.
+/// NEON has no instruction that gathers a bit of each lane. So each equal lane keeps its own bit, and each half is summed.
 #[cfg(all(target_arch = "aarch64", not(miri)))]
 #[inline]
 fn equal_bytes(bytes: &[u8; 16], byte: u8) -> u32 {
     use std::arch::aarch64::{vaddv_u8, vandq_u8, vceqq_u8, vdupq_n_u8, vget_high_u8, vget_low_u8, vld1q_u8};
-    const PLACES: [u8; 16] = [1, 2, 4, 8, 16, 32, 64, 128, 1, 2, 4, 8, 16, 32, 64, 128];
+    const LANE_BITS: [u8; 16] = [1, 2, 4, 8, 16, 32, 64, 128, 1, 2, 4, 8, 16, 32, 64, 128];
     // SAFETY: NEON is part of aarch64 on Linux; each load needs no alignment and reads exactly the 16 bytes of its array.
     unsafe {
-        let bits = vandq_u8(vceqq_u8(vld1q_u8(bytes.as_ptr()), vdupq_n_u8(byte)), vld1q_u8(PLACES.as_ptr()));
+        let bits = vandq_u8(vceqq_u8(vld1q_u8(bytes.as_ptr()), vdupq_n_u8(byte)), vld1q_u8(LANE_BITS.as_ptr()));
         u32::from(vaddv_u8(vget_low_u8(bits))) | u32::from(vaddv_u8(vget_high_u8(bits))) << 8
     }
 }

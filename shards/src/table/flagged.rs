@@ -196,17 +196,17 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Place;
+    use super::super::TableHash;
     use super::super::page::tests::CHUNKS_READ;
     use super::super::tests::{of_hash, of_slot};
     use super::*;
     use std::collections::{HashMap, HashSet};
 
     /// A payload is twice a number, plus the flag.
-    fn filled(place: fn(u64) -> Place, count: u64, is_flagged: impl Fn(u64) -> bool) -> Table {
+    fn filled(hash_of: fn(u64) -> TableHash, count: u64, is_flagged: impl Fn(u64) -> bool) -> Table {
         let mut table = Table::counting(0);
         for number in 1..=count {
-            table.insert(place(number), 2 * number + u64::from(is_flagged(number)), |payload| place(payload / 2).position);
+            table.insert(hash_of(number), 2 * number + u64::from(is_flagged(number)), |payload| hash_of(payload / 2).position);
         }
         table
     }
@@ -224,20 +224,20 @@ mod tests {
     #[test]
     fn a_round_visits_each_flagged_element_once_after_any_change() {
         let mut random = Random::new(1);
-        for place in [of_hash as fn(u64) -> Place, of_slot] {
-            let mut table = filled(place, 20_000, |number| number % 3 == 0);
+        for hash_of in [of_hash as fn(u64) -> TableHash, of_slot] {
+            let mut table = filled(hash_of, 20_000, |number| number % 3 == 0);
             let mut check = |table: &Table, expected: HashSet<u64>| {
-                table.check_invariants(&|payload| place(payload / 2).position);
+                table.check_invariants(&|payload| hash_of(payload / 2).position);
                 assert_eq!(round(table, Cursor::START), expected);
                 assert_eq!(round(table, table.random_flagged(&mut random).unwrap()), expected);
             };
             check(&table, (3..=20_000).step_by(3).collect());
             for number in 1..=20_000 {
-                table.replace(place(number), |payload| payload / 2 == number, 2 * number + u64::from(number % 50 == 0));
+                table.replace(hash_of(number), |payload| payload / 2 == number, 2 * number + u64::from(number % 50 == 0));
             }
             check(&table, (50..=20_000).step_by(50).collect());
             for number in (101..=20_000).rev() {
-                table.remove(place(number), |payload| payload / 2 == number);
+                table.remove(hash_of(number), |payload| payload / 2 == number);
                 if number % 2000 == 101 {
                     check(&table, (50..number).step_by(50).collect());
                 }
@@ -247,13 +247,13 @@ mod tests {
 
     #[test]
     fn joined_tables_count_the_elements_of_their_parts() {
-        let place = |number: u64| Place::of_key((number % 3) << 62, 2, of_hash(number).position);
+        let hash_of = |number: u64| TableHash::of_key((number % 3) << 62, 2, of_hash(number).position);
         let mut table = Table::join((0..3).map(|_| Table::counting(2)).collect());
         for number in 1..=9000 {
-            table.insert(place(number), 2 * number + u64::from(number % 10 == 0), |payload| place(payload / 2).position);
+            table.insert(hash_of(number), 2 * number + u64::from(number % 10 == 0), |payload| hash_of(payload / 2).position);
         }
         let table = Table::join(table.into_parts().collect());
-        table.check_invariants(&|payload| place(payload / 2).position);
+        table.check_invariants(&|payload| hash_of(payload / 2).position);
         assert_eq!(round(&table, Cursor::START), (10..=9000).step_by(10).collect());
         assert!(table.into_parts().map(|part| round(&part, Cursor::START).len()).eq([300, 300, 300, 0]));
     }
@@ -273,7 +273,8 @@ mod tests {
         assert!(CHUNKS_READ.get() <= 10, "{}", CHUNKS_READ.get());
     }
 
-    /// Keys with one hash tag are neighbours, and a search from a random place of the table would always find the first of them.
+    /// Keys with one hash tag are neighbours, and a search from a random position of the table would always find the first of
+    /// them.
     #[test]
     fn flagged_elements_that_lie_together_are_drawn_evenly() {
         let table =

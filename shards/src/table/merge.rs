@@ -78,23 +78,23 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::super::tests::{of_hash, of_slot};
-    use super::super::{Cursor, Place};
+    use super::super::{Cursor, TableHash};
     use super::*;
     use std::collections::HashSet;
 
-    fn of_few_slots(payload: u64) -> Place {
-        Place::of_key((payload % 5 * 3001) << 50, 14, of_hash(payload).position)
+    fn of_few_slots(payload: u64) -> TableHash {
+        TableHash::of_key((payload % 5 * 3001) << 50, 14, of_hash(payload).position)
     }
 
-    const PLACES: [fn(u64) -> Place; 3] = [of_hash, of_slot, of_few_slots];
+    const HASHERS: [fn(u64) -> TableHash; 3] = [of_hash, of_slot, of_few_slots];
 
     #[test]
     fn a_table_that_has_lost_its_elements_is_as_small_as_a_new_one() {
-        for place in PLACES {
-            let (mut table, position) = (Table::new(), |payload| place(payload).position);
-            (1..=30_000).for_each(|payload| table.insert(place(payload), payload, position));
+        for hash_of in HASHERS {
+            let (mut table, position) = (Table::new(), |payload| hash_of(payload).position);
+            (1..=30_000).for_each(|payload| table.insert(hash_of(payload), payload, position));
             for payload in (11..=30_000).rev() {
-                assert_eq!(table.remove(place(payload), |other| other == payload), Some(payload));
+                assert_eq!(table.remove(hash_of(payload), |other| other == payload), Some(payload));
                 if payload % 3000 == 0 || payload < 1000 && payload % 70 == 0 {
                     table.check_invariants(&position);
                 }
@@ -105,17 +105,17 @@ mod tests {
 
     #[test]
     fn a_scan_sees_everything_while_pages_merge_and_split() {
-        for (place, calls_between) in PLACES.into_iter().flat_map(|place| [1, 2, 7, 30, 100].map(|calls| (place, calls))) {
-            let (mut table, position) = (Table::new(), |payload| place(payload).position);
-            (1..=5000).for_each(|payload| table.insert(place(payload), payload, position));
+        for (hash_of, calls_between) in HASHERS.into_iter().flat_map(|hash_of| [1, 2, 7, 30, 100].map(|calls| (hash_of, calls))) {
+            let (mut table, position) = (Table::new(), |payload| hash_of(payload).position);
+            (1..=5000).for_each(|payload| table.insert(hash_of(payload), payload, position));
             let (mut seen, mut next, mut calls) = (HashSet::new(), Some(Cursor::START), 0);
             while let Some(cursor) = next {
                 next = table.scan(Cursor::from_number(cursor.to_number(45), 45), 10, &mut |payload| _ = seen.insert(payload));
                 calls += 1;
                 match table.len() {
                     _ if calls % calls_between > 0 || calls > 5 * calls_between => {}
-                    5000 => (151..=5000).for_each(|payload| _ = table.remove(place(payload), |other| other == payload)),
-                    _ => (151..=5000).for_each(|payload| table.insert(place(payload), payload, position)),
+                    5000 => (151..=5000).for_each(|payload| _ = table.remove(hash_of(payload), |other| other == payload)),
+                    _ => (151..=5000).for_each(|payload| table.insert(hash_of(payload), payload, position)),
                 }
             }
             assert!((1..=150).all(|payload| seen.contains(&payload)), "{calls_between}");

@@ -11,7 +11,7 @@
 //! # Stored words
 //!
 //! An element is one 64-bit word: a pointer of 48 bits (the low bits that its alignment leaves free belong to the owner) and, in the top 16
-//! bits, the element's *order*: hash bits that place it inside its page. Growing a page does not read the elements; only a split
+//! bits, the element's *order*: hash bits that locate it inside its page. Growing a page does not read the elements; only a split
 //! asks the owner for positions.
 //!
 //! # Cost
@@ -36,9 +36,9 @@ use page::Page;
 pub use page::{PAGE_MAX, prefetch, prefetch_to_write};
 pub use pointers::{Pointer, PointerTable};
 
-/// Where an element belongs, as computed from its hash.
+/// An element's hash, divided into the parts by which a table finds the element.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Place {
+pub struct TableHash {
     /// Finds the page. The directory is indexed by the top bits.
     pub position: u64,
     /// Finds the chunk within the page.
@@ -47,18 +47,18 @@ pub struct Place {
     pub tag: u8,
 }
 
-impl Place {
-    /// The place of an element by its hash alone.
+impl TableHash {
+    /// Divides the plain hash of an element.
     #[inline]
     pub fn of_hash(hash: u64) -> Self {
-        Place { position: hash, order: hash as u16, tag: (hash >> 16) as u8 | 0x80 }
+        TableHash { position: hash, order: hash as u16, tag: (hash >> 16) as u8 | 0x80 }
     }
 
-    /// The place of a key, in the order of slots, and within a slot in that of hashes. `slot_position` has the slot in its top
-    /// `slot_bits` bits.
+    /// Divides the hash of a key so that keys lie in the order of their slots, and within a slot in that of their hashes.
+    /// `slot_position` has the slot in its top `slot_bits` bits.
     #[inline]
     pub fn of_key(slot_position: u64, slot_bits: u32, hash: u64) -> Self {
-        Place { position: slot_position | hash >> slot_bits, order: hash as u16, tag: (hash >> 16) as u8 | 0x80 }
+        TableHash { position: slot_position | hash >> slot_bits, order: hash as u16, tag: (hash >> 16) as u8 | 0x80 }
     }
 }
 
@@ -198,65 +198,65 @@ impl Table {
     }
 
     #[inline(always)]
-    fn node(&self, place: Place) -> &Node {
-        let mut node = &self.pages[self.index_of(place.position)];
+    fn node(&self, hash: TableHash) -> &Node {
+        let mut node = &self.pages[self.index_of(hash.position)];
         while let Some(nested) = &node.nested {
-            node = &nested.pages[nested.index_of(place.position)];
+            node = &nested.pages[nested.index_of(hash.position)];
         }
         node
     }
 
     #[inline]
-    fn node_mut(&mut self, place: Place) -> &mut Node {
-        let index = self.index_of(place.position);
+    fn node_mut(&mut self, hash: TableHash) -> &mut Node {
+        let index = self.index_of(hash.position);
         let node = &mut self.pages[index];
         match node.nested {
-            Some(ref mut nested) => nested.node_mut(place),
+            Some(ref mut nested) => nested.node_mut(hash),
             None => node,
         }
     }
 
-    /// Prefetches the chunk in which an element with this place would be.
+    /// Prefetches the chunk in which an element with this hash would be.
     #[inline]
-    pub fn prefetch(&self, place: Place) {
-        self.node(place).page.prefetch(place);
+    pub fn prefetch(&self, hash: TableHash) {
+        self.node(hash).page.prefetch(hash);
     }
 
-    /// Prefetches the memory of the element that has the tag and order of `place`. Call it some time after [`Table::prefetch`].
+    /// Prefetches the memory of the element that has the tag and order of `hash`. Call it some time after [`Table::prefetch`].
     #[inline]
-    pub fn prefetch_payload(&self, place: Place) {
-        if let Some(payload) = self.get(place, |_| true) {
+    pub fn prefetch_payload(&self, hash: TableHash) {
+        if let Some(payload) = self.get(hash, |_| true) {
             prefetch_target(payload);
         }
     }
 
-    /// The payload for which `is` holds among those at `place`.
+    /// The payload for which `is` holds among those with this `hash`.
     #[inline]
-    pub fn get(&self, place: Place, is: impl FnMut(u64) -> bool) -> Option<u64> {
-        let page = &self.node(place).page;
-        page.find(place, is).map(|at| page.word(at) & PAYLOAD)
+    pub fn get(&self, hash: TableHash, is: impl FnMut(u64) -> bool) -> Option<u64> {
+        let page = &self.node(hash).page;
+        page.find(hash, is).map(|at| page.word(at) & PAYLOAD)
     }
 
     /// Replaces the payload for which `is` holds by `payload`, and returns the old one. `None`, and nothing is changed, when
     /// there is none.
-    pub fn replace(&mut self, place: Place, is: impl FnMut(u64) -> bool, payload: u64) -> Option<u64> {
-        let page = &mut self.node_mut(place).page;
-        let old = page.replace(page.find(place, is)?, payload);
+    pub fn replace(&mut self, hash: TableHash, is: impl FnMut(u64) -> bool, payload: u64) -> Option<u64> {
+        let page = &mut self.node_mut(hash).page;
+        let old = page.replace(page.find(hash, is)?, payload);
         if (old ^ payload) & FLAG != 0 {
-            self.recount(place.position, if old & FLAG == 0 { 1 } else { -1 });
+            self.recount(hash.position, if old & FLAG == 0 { 1 } else { -1 });
         }
         Some(old)
     }
 
     /// Adds an element that is not there yet. `position_of` must return the position of any stored payload; a split of a page
     /// calls it.
-    pub fn insert(&mut self, place: Place, payload: u64, position_of: impl Fn(u64) -> u64 + Copy) {
+    pub fn insert(&mut self, hash: TableHash, payload: u64, position_of: impl Fn(u64) -> u64 + Copy) {
         debug_assert!(payload & !PAYLOAD == 0 && payload != 0);
         loop {
-            let index = self.index_of(place.position);
+            let index = self.index_of(hash.position);
             let node = &mut self.pages[index];
             if let Some(nested) = &mut node.nested {
-                nested.insert(place, payload, position_of);
+                nested.insert(hash, payload, position_of);
                 self.len += 1;
                 let inner = self.inner.get_or_insert_default();
                 (inner.len, inner.most) = (inner.len + 1, inner.most.max(nested.len));
@@ -265,7 +265,7 @@ impl Table {
             }
             if !node.page.is_full() {
                 self.chunks -= node.page.chunks();
-                node.page.insert(place, payload);
+                node.page.insert(hash, payload);
                 self.chunks += node.page.chunks();
                 self.len += 1;
                 self.counts.add(index, payload, 1);
@@ -287,18 +287,18 @@ impl Table {
     }
 
     /// Removes and returns the payload for which `is` holds.
-    pub fn remove(&mut self, place: Place, is: impl FnMut(u64) -> bool + Copy) -> Option<u64> {
-        let index = self.index_of(place.position);
+    pub fn remove(&mut self, hash: TableHash, is: impl FnMut(u64) -> bool + Copy) -> Option<u64> {
+        let index = self.index_of(hash.position);
         let node = &mut self.pages[index];
         let payload = match &mut node.nested {
             Some(nested) => {
-                let payload = nested.remove(place, is);
+                let payload = nested.remove(hash, is);
                 if let Some(inner) = &mut self.inner {
                     inner.len -= usize::from(payload.is_some());
                 }
                 payload
             }
-            None => node.page.find(place, is).map(|at| {
+            None => node.page.find(hash, is).map(|at| {
                 self.chunks -= node.page.chunks();
                 let payload = node.page.remove(at);
                 self.chunks += node.page.chunks();
@@ -307,7 +307,7 @@ impl Table {
         }?;
         self.len -= 1;
         self.counts.add(index, payload, -1);
-        self.shrink(index, place.position);
+        self.shrink(index, hash.position);
         Some(payload)
     }
 
@@ -335,9 +335,9 @@ impl Table {
     }
 
     /// The word whose payload satisfies `is`, for replacing the payload.
-    fn word_mut(&mut self, place: Place, is: impl FnMut(u64) -> bool) -> Option<&mut u64> {
-        let page = &mut self.node_mut(place).page;
-        Some(page.word_mut(page.find(place, is)?))
+    fn word_mut(&mut self, hash: TableHash, is: impl FnMut(u64) -> bool) -> Option<&mut u64> {
+        let page = &mut self.node_mut(hash).page;
+        Some(page.word_mut(page.find(hash, is)?))
     }
 
     /// The page that has a position, and how many top bits its positions share.
@@ -539,7 +539,7 @@ impl Table {
         true
     }
 
-    /// Panics unless every element is found by its place, and counts and directory agree. For tests.
+    /// Panics unless every element is found by its hash, and counts and directory agree. For tests.
     pub fn check_invariants(&self, position_of: &dyn Fn(u64) -> u64) {
         let mut len = 0;
         for (index, node) in self.pages.iter().enumerate() {
@@ -581,30 +581,30 @@ mod tests {
         Random::new(payload).next()
     }
 
-    pub(crate) fn of_hash(payload: u64) -> Place {
-        Place::of_hash(hash(payload))
+    pub(crate) fn of_hash(payload: u64) -> TableHash {
+        TableHash::of_hash(hash(payload))
     }
 
     /// All in one slot of 14 bits: the directory must nest.
-    pub(crate) fn of_slot(payload: u64) -> Place {
-        Place::of_key(5 << 50, 14, hash(payload))
+    pub(crate) fn of_slot(payload: u64) -> TableHash {
+        TableHash::of_key(5 << 50, 14, hash(payload))
     }
 
-    fn grow_and_shrink(place: fn(u64) -> Place, count: u64) {
+    fn grow_and_shrink(hash_of: fn(u64) -> TableHash, count: u64) {
         let mut table = Table::new();
-        let position = |payload| place(payload).position;
+        let position = |payload| hash_of(payload).position;
         for payload in 1..=count {
-            assert!(table.get(place(payload), |p| p == payload).is_none());
-            table.insert(place(payload), payload, position);
+            assert!(table.get(hash_of(payload), |p| p == payload).is_none());
+            table.insert(hash_of(payload), payload, position);
         }
         table.check_invariants(&position);
         assert_eq!(table.iter().collect::<HashSet<_>>().len(), count as usize);
         for payload in (1..=count).step_by(2) {
-            assert_eq!(table.remove(place(payload), |p| p == payload), Some(payload));
+            assert_eq!(table.remove(hash_of(payload), |p| p == payload), Some(payload));
         }
         table.check_invariants(&position);
         for payload in 1..=count {
-            assert_eq!(table.get(place(payload), |p| p == payload).is_some(), payload % 2 == 0);
+            assert_eq!(table.get(hash_of(payload), |p| p == payload).is_some(), payload % 2 == 0);
         }
         let mut drained = 0;
         table.drain_some(20, &mut |_| drained += 1);
@@ -623,10 +623,10 @@ mod tests {
 
     #[test]
     fn a_scan_sees_everything_while_the_table_grows() {
-        for place in [of_hash as fn(u64) -> Place, of_slot] {
-            let position = |payload| place(payload).position;
+        for hash_of in [of_hash as fn(u64) -> TableHash, of_slot] {
+            let position = |payload| hash_of(payload).position;
             let mut table = Table::new();
-            (1..=3000).for_each(|payload| table.insert(place(payload), payload, position));
+            (1..=3000).for_each(|payload| table.insert(hash_of(payload), payload, position));
             let (mut seen, mut cursor, mut next, mut calls) = (HashSet::new(), Cursor::START, 3001, 0);
             loop {
                 let after = table.scan(cursor, 10, &mut |payload| {
@@ -634,7 +634,7 @@ mod tests {
                 });
                 calls += 1;
                 for _ in 0..20 {
-                    table.insert(place(next), next, position);
+                    table.insert(hash_of(next), next, position);
                     next += 1;
                 }
                 match after {
@@ -663,21 +663,21 @@ mod tests {
     /// Many keys with the same hash tag, beside others: the pages of their slots become tables.
     #[test]
     fn elements_of_crowded_slots_are_drawn_as_often_as_others() {
-        let place = |payload: u64| match payload % 4 {
+        let hash_of = |payload: u64| match payload % 4 {
             0 | 1 => of_hash(payload),
             2 => of_slot(payload),
-            _ => Place::of_key((payload % 64) << 50, 14, hash(payload)),
+            _ => TableHash::of_key((payload % 64) << 50, 14, hash(payload)),
         };
         let mut table = Table::new();
         let count = 200_000u64;
-        (1..=count).for_each(|payload| table.insert(place(payload), payload, |payload| place(payload).position));
+        (1..=count).for_each(|payload| table.insert(hash_of(payload), payload, |payload| hash_of(payload).position));
         let (mut random, mut drawn) = (Random::new(1), [0u32; 4]);
         (0..40_000).for_each(|_| drawn[(table.random(&mut random).unwrap() % 4) as usize] += 1);
         assert!(drawn.iter().all(|share| share.abs_diff(10_000) < 500), "{drawn:?}");
         (1..=count)
             .filter(|payload| payload % 4 != 3)
-            .for_each(|payload| _ = table.remove(place(payload), |other| other == payload));
-        table.check_invariants(&|payload| place(payload).position);
+            .for_each(|payload| _ = table.remove(hash_of(payload), |other| other == payload));
+        table.check_invariants(&|payload| hash_of(payload).position);
         assert!((0..1000).all(|_| table.random(&mut random).unwrap() % 4 == 3));
     }
 

@@ -1,12 +1,12 @@
 //! A page: a small open-addressing table of chunks that grows in small steps.
 //!
 //! An element's home chunk follows from its order alone (`order × chunks / 65536`), so that a page can have any number of chunks.
-//! Successive chunks hold ascending orders, which lets a scan remember its place within a page as an order. An element whose home
-//! is full goes to a later chunk, and each chunk that it passes counts it. Removal decrements these counts, so that there are no
-//! tombstones.
+//! Successive chunks hold ascending orders, which lets a scan remember its position within a page as an order. An element whose
+//! home is full goes to a later chunk, and each chunk that it passes counts it. Removal decrements these counts, so that there
+//! are no tombstones.
 
 use super::chunk::{Chunk, Matches, SLOTS};
-use super::{FLAG, PAYLOAD, Place};
+use super::{FLAG, PAYLOAD, TableHash};
 use crate::defrag::Mover;
 use crate::random::Random;
 
@@ -81,22 +81,22 @@ impl Page {
     }
 
     #[inline]
-    pub(crate) fn prefetch(&self, place: Place) {
-        if let Some(chunk) = self.chunks.get(self.home(place.order)) {
+    pub(crate) fn prefetch(&self, hash: TableHash) {
+        if let Some(chunk) = self.chunks.get(self.home(hash.order)) {
             prefetch(std::ptr::from_ref(chunk).cast());
             prefetch(std::ptr::from_ref(chunk).cast::<u8>().wrapping_add(64));
         }
     }
 
     #[inline]
-    pub(crate) fn find(&self, place: Place, mut is: impl FnMut(u64) -> bool) -> Option<At> {
+    pub(crate) fn find(&self, hash: TableHash, mut is: impl FnMut(u64) -> bool) -> Option<At> {
         let count = self.chunks.len();
-        let mut index = self.home(place.order);
+        let mut index = self.home(hash.order);
         for _ in 0..count {
             let chunk = &self.chunks[index];
-            for slot in chunk.matching(place.tag) {
+            for slot in chunk.matching(hash.tag) {
                 let word = chunk.word(slot);
-                if order_of(word) == place.order && is(word & PAYLOAD) {
+                if order_of(word) == hash.order && is(word & PAYLOAD) {
                     return Some(At { chunk: index as u32, slot: slot as u32 });
                 }
             }
@@ -133,15 +133,15 @@ impl Page {
     }
 
     /// Adds an element that is not there yet. The page must not be full.
-    pub(crate) fn insert(&mut self, place: Place, payload: u64) {
+    pub(crate) fn insert(&mut self, hash: TableHash, payload: u64) {
         debug_assert!(payload & !PAYLOAD == 0 && !self.is_full());
         if self.len() >= capacity(usize::from(self.step)) {
             self.resize(usize::from(self.step) + 1);
         }
-        self.place(place.order, place.tag, payload | u64::from(place.order) << 48);
+        self.put(hash.order, hash.tag, payload | u64::from(hash.order) << 48);
     }
 
-    fn place(&mut self, order: u16, tag: u8, word: u64) {
+    fn put(&mut self, order: u16, tag: u8, word: u64) {
         let mut index = self.home(order);
         loop {
             let chunk = &mut self.chunks[index];
@@ -182,14 +182,14 @@ impl Page {
         self.step = step as u8;
         self.len = 0;
         self.flagged = Matches::NONE;
-        self.place_all(&old);
+        self.put_all(&old);
     }
 
-    fn place_all(&mut self, chunks: &[Chunk]) {
+    fn put_all(&mut self, chunks: &[Chunk]) {
         for chunk in chunks {
             for slot in chunk.occupied() {
                 let word = chunk.word(slot);
-                self.place(order_of(word), chunk.tag(slot), word);
+                self.put(order_of(word), chunk.tag(slot), word);
             }
         }
     }
@@ -212,7 +212,7 @@ impl Page {
         let mut high = Page::with_capacity(uppers);
         for (word, tag, is_upper) in sides {
             let side = if is_upper { &mut high } else { &mut low };
-            side.place(order_of(word), tag, word);
+            side.put(order_of(word), tag, word);
         }
         (low, high)
     }
@@ -220,7 +220,7 @@ impl Page {
     /// One page with the elements of two.
     pub(crate) fn merged(&self, other: &Page) -> Page {
         let mut merged = Page::with_capacity(self.len() + other.len());
-        [self, other].into_iter().for_each(|page| merged.place_all(&page.chunks));
+        [self, other].into_iter().for_each(|page| merged.put_all(&page.chunks));
         merged
     }
 
@@ -300,7 +300,7 @@ impl Page {
         Some(self.last_order_of(index * SLOTS + self.chunks[index].flagged().draw(random)?))
     }
 
-    /// The slots divide the orders among them evenly, so that a place in the page keeps its meaning when the page is resized.
+    /// The slots divide the orders among them evenly, so that a position in the page keeps its meaning when the page is resized.
     fn last_order_of(&self, slot: usize) -> u16 {
         (((slot + 1) << 16).div_ceil(self.slots()) - 1) as u16
     }
@@ -351,8 +351,8 @@ impl Page {
         for chunk in &self.chunks {
             for slot in chunk.occupied() {
                 let word = chunk.word(slot);
-                let place = Place { position: 0, order: order_of(word), tag: chunk.tag(slot) };
-                assert!(self.find(place, |payload| payload == word & PAYLOAD).is_some(), "an element is out of reach");
+                let hash = TableHash { position: 0, order: order_of(word), tag: chunk.tag(slot) };
+                assert!(self.find(hash, |payload| payload == word & PAYLOAD).is_some(), "an element is out of reach");
                 seen += 1;
             }
         }

@@ -5,7 +5,7 @@
 //!
 //! All closures may panic. An owner that a closure has received is freed by it; all other elements stay in the table.
 
-use super::{Cursor, PAYLOAD, Place, Table, prefetch_target};
+use super::{Cursor, PAYLOAD, Table, TableHash, prefetch_target};
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
 use std::marker::PhantomData;
@@ -94,27 +94,27 @@ impl<P: Pointer> PointerTable<P> {
         self.words.bytes()
     }
 
-    /// The element for which `is` holds among those at `place`.
+    /// The element for which `is` holds among those with this `hash`.
     #[inline]
-    pub fn get<'a>(&'a self, place: Place, mut is: impl FnMut(P::Ref<'a>) -> bool) -> Option<P::Ref<'a>> {
+    pub fn get<'a>(&'a self, hash: TableHash, mut is: impl FnMut(P::Ref<'a>) -> bool) -> Option<P::Ref<'a>> {
         // SAFETY: the word is this table's, which is borrowed for 'a.
-        let payload = self.words.get(place, |payload| is(unsafe { P::borrow(payload) }))?;
+        let payload = self.words.get(hash, |payload| is(unsafe { P::borrow(payload) }))?;
         // SAFETY: as above.
         Some(unsafe { P::borrow(payload) })
     }
 
     /// Adds an element that is not there yet; see [`Table::insert`]. If `position_of` panics, `new` is leaked.
-    pub fn insert(&mut self, place: Place, new: P, position_of: impl Fn(P::Ref<'_>) -> u64 + Copy) {
+    pub fn insert(&mut self, hash: TableHash, new: P, position_of: impl Fn(P::Ref<'_>) -> u64 + Copy) {
         // SAFETY: `insert` asks about words of this table, and the handle ends with the call.
-        self.words.insert(place, new.into_payload(), |payload| position_of(unsafe { P::borrow(payload) }));
+        self.words.insert(hash, new.into_payload(), |payload| position_of(unsafe { P::borrow(payload) }));
     }
 
     /// Replaces the element for which `is` holds by `new`, and returns the old one. If there is none `new` is returned as the
     /// error.
-    pub fn replace(&mut self, place: Place, mut is: impl FnMut(P::Ref<'_>) -> bool, new: P) -> Result<P, P> {
+    pub fn replace(&mut self, hash: TableHash, mut is: impl FnMut(P::Ref<'_>) -> bool, new: P) -> Result<P, P> {
         let new = new.into_payload();
         // SAFETY: `replace` asks about words of this table, and the handle ends with the call.
-        match self.words.replace(place, |payload| is(unsafe { P::borrow(payload) }), new) {
+        match self.words.replace(hash, |payload| is(unsafe { P::borrow(payload) }), new) {
             // SAFETY: the word has just left the table, and no handle can have outlived the exclusive borrow.
             Some(old) => Ok(unsafe { P::from_payload(old) }),
             // SAFETY: the word was made above and did not enter the table.
@@ -123,26 +123,26 @@ impl<P: Pointer> PointerTable<P> {
     }
 
     /// Removes and returns the element for which `is` holds.
-    pub fn remove(&mut self, place: Place, is: impl Fn(P::Ref<'_>) -> bool + Copy) -> Option<P> {
+    pub fn remove(&mut self, hash: TableHash, is: impl Fn(P::Ref<'_>) -> bool + Copy) -> Option<P> {
         // SAFETY: `remove` asks about words of this table, and the handle ends with the call.
-        let payload = self.words.remove(place, |payload| is(unsafe { P::borrow(payload) }))?;
+        let payload = self.words.remove(hash, |payload| is(unsafe { P::borrow(payload) }))?;
         // SAFETY: the word has just left the table, and no handle can have outlived the exclusive borrow.
         Some(unsafe { P::from_payload(payload) })
     }
 
-    /// Removes a random element; each is equally likely. `place_of` must return its place.
-    pub fn remove_random(&mut self, random: &mut Random, place_of: impl FnOnce(P::Ref<'_>) -> Place) -> Option<P> {
+    /// Removes a random element; each is equally likely. `hash_of` must return its hash.
+    pub fn remove_random(&mut self, random: &mut Random, hash_of: impl FnOnce(P::Ref<'_>) -> TableHash) -> Option<P> {
         let drawn = self.words.random(random)?;
         // SAFETY: the word is this table's, and the handle ends with the call.
-        let payload = self.words.remove(place_of(unsafe { P::borrow(drawn) }), |payload| payload == drawn)?;
+        let payload = self.words.remove(hash_of(unsafe { P::borrow(drawn) }), |payload| payload == drawn)?;
         // SAFETY: the word has just left the table, and no handle can have outlived the exclusive borrow.
         Some(unsafe { P::from_payload(payload) })
     }
 
-    /// Lends the owner of the element for which `is` holds to `update`, which may replace it by one with the same place and flag.
-    pub fn update<R>(&mut self, place: Place, is: impl Fn(P::Ref<'_>) -> bool, update: impl FnOnce(&mut P) -> R) -> Option<R> {
+    /// Lends the owner of the element for which `is` holds to `update`, which may replace it by one with the same hash and flag.
+    pub fn update<R>(&mut self, hash: TableHash, is: impl Fn(P::Ref<'_>) -> bool, update: impl FnOnce(&mut P) -> R) -> Option<R> {
         // SAFETY: `word_mut` asks about words of this table, and the handle ends with the call.
-        let word = self.words.word_mut(place, |payload| is(unsafe { P::borrow(payload) }))?;
+        let word = self.words.word_mut(hash, |payload| is(unsafe { P::borrow(payload) }))?;
         // SAFETY: the word is this table's, which is borrowed exclusively.
         Some(unsafe { with_owner(word, update) })
     }
@@ -259,7 +259,7 @@ impl<P: Pointer> PointerTable<P> {
         self.words.drain_some(budget, &mut |payload| take(unsafe { P::from_payload(payload) }))
     }
 
-    /// Panics unless every element is found by its place, and counts agree. For tests.
+    /// Panics unless every element is found by its hash, and counts agree. For tests.
     pub fn check_invariants(&self, position_of: &dyn Fn(P::Ref<'_>) -> u64) {
         // SAFETY: the word is this table's, and the handle ends with the call.
         self.words.check_invariants(&|payload| position_of(unsafe { P::borrow(payload) }));
@@ -360,20 +360,20 @@ mod tests {
         }
     }
 
-    fn place(number: u64) -> Place {
-        Place::of_hash(Random::new(number).next())
+    fn hash_of(number: u64) -> TableHash {
+        TableHash::of_hash(Random::new(number).next())
     }
 
     /// All in one slot of 14 bits: pages become tables of their own.
-    fn crowded(number: u64) -> Place {
-        Place::of_key(5 << 50, 14, Random::new(number).next())
+    fn crowded(number: u64) -> TableHash {
+        TableHash::of_key(5 << 50, 14, Random::new(number).next())
     }
 
-    fn filled(count: u64, place: fn(u64) -> Place) -> (PointerTable<Box<Counted>>, Rc<[Cell<u32>]>) {
+    fn filled(count: u64, hash_of: fn(u64) -> TableHash) -> (PointerTable<Box<Counted>>, Rc<[Cell<u32>]>) {
         let drops: Rc<[Cell<u32>]> = (0..count).map(|_| Cell::new(0)).collect();
         let mut table = PointerTable::default();
         for number in 0..count {
-            table.insert(place(number), Box::new(Counted(number, drops.clone())), |other| place(other.0).position);
+            table.insert(hash_of(number), Box::new(Counted(number, drops.clone())), |other| hash_of(other.0).position);
         }
         (table, drops)
     }
@@ -383,8 +383,8 @@ mod tests {
     #[test]
     fn a_panic_in_a_drain_loses_nothing_and_frees_nothing_twice() {
         let count = miri::size(20_000, 800);
-        for place in [place as fn(u64) -> Place, crowded] {
-            let (mut table, drops) = filled(count, place);
+        for hash_of in [hash_of as fn(u64) -> TableHash, crowded] {
+            let (mut table, drops) = filled(count, hash_of);
             for panics in 1..=3 {
                 let mut seen = 0;
                 let drained = catch_unwind(AssertUnwindSafe(|| {
@@ -403,15 +403,15 @@ mod tests {
 
     #[test]
     fn a_panic_while_a_page_is_split_leaves_the_table_whole() {
-        let (mut table, drops) = filled(super::super::PAGE_MAX as u64, place);
+        let (mut table, drops) = filled(super::super::PAGE_MAX as u64, hash_of);
         let new = Box::into_raw(Box::new(Counted(0, drops.clone())));
         let inserted = catch_unwind(AssertUnwindSafe(|| {
             // SAFETY: the pointer comes from a box.
             let new = unsafe { Box::from_raw(new) };
-            table.insert(place(1 << 40), new, |_| panic!("the page is split"));
+            table.insert(hash_of(1 << 40), new, |_| panic!("the page is split"));
         }));
         assert!(inserted.is_err());
-        table.check_invariants(&|element| place(element.0).position);
+        table.check_invariants(&|element| hash_of(element.0).position);
         // SAFETY: the table has neither kept nor freed the new element, so this is its only owner.
         drop(unsafe { Box::from_raw(new) });
         drop(table);
@@ -421,24 +421,24 @@ mod tests {
 
     #[test]
     fn a_panic_after_an_element_was_replaced_leaves_the_new_one_in_the_table() {
-        let (mut table, drops) = filled(10, place);
+        let (mut table, drops) = filled(10, hash_of);
         let replace = |element: &mut Box<Counted>| {
             drop(std::mem::replace(element, Box::new(Counted(4, drops.clone()))));
             panic!("after the old one is freed");
         };
-        assert!(catch_unwind(AssertUnwindSafe(|| table.update(place(4), |element| element.0 == 4, replace))).is_err());
+        assert!(catch_unwind(AssertUnwindSafe(|| table.update(hash_of(4), |element| element.0 == 4, replace))).is_err());
         drop(table);
         assert_eq!(drops.iter().map(Cell::get).collect::<Vec<_>>(), [1, 1, 1, 1, 2, 1, 1, 1, 1, 1]);
     }
 
     #[test]
     fn what_leaves_the_table_is_owned_by_the_caller() {
-        let (mut table, drops) = filled(10, place);
-        drop(table.remove(place(3), |element| element.0 == 3));
-        assert!(table.remove(place(3), |element| element.0 == 3).is_none());
+        let (mut table, drops) = filled(10, hash_of);
+        drop(table.remove(hash_of(3), |element| element.0 == 3));
+        assert!(table.remove(hash_of(3), |element| element.0 == 3).is_none());
         let new = || Box::new(Counted(4, drops.clone()));
-        assert!(table.replace(place(4), |element| element.0 == 4, new()).is_ok());
-        assert!(table.replace(place(3), |element| element.0 == 3, new()).is_err());
+        assert!(table.replace(hash_of(4), |element| element.0 == 4, new()).is_ok());
+        assert!(table.replace(hash_of(3), |element| element.0 == 3, new()).is_err());
         drop(table);
         let counts: Vec<u32> = drops.iter().map(Cell::get).collect();
         assert_eq!(counts, [1, 1, 1, 1, 3, 1, 1, 1, 1, 1]);

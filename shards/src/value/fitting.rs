@@ -39,7 +39,7 @@ struct Known {
     counts: [Count; COUNTED],
 }
 
-/// How often a sequence was seen, minus how often other sequences with the same place in the table were seen. So the most
+/// How often a sequence was seen, minus how often other sequences with the same position in the table were seen. So the most
 /// frequent ones stay.
 #[derive(Clone, Copy, Default)]
 struct Count {

@@ -212,14 +212,14 @@ impl List {
 
     /// The result of `f` for the element at `index`, which counts from the tail if negative.
     pub fn get<R>(&self, index: i64, f: impl FnOnce(Item<'_>) -> R) -> Option<R> {
-        let place = self.place(self.resolve(index)?);
-        let chunk = self.chunk(place.chunk);
+        let position = self.locate(self.resolve(index)?);
+        let chunk = self.chunk(position.chunk);
         let mut scratch = Vec::new();
         let (item, _) = first(if chunk.is_compact() {
-            chunk.expand(place.within..place.within + 1, &mut scratch);
+            chunk.expand(position.within..position.within + 1, &mut scratch);
             &scratch
         } else {
-            &chunk.entries()[offset(chunk.entries(), chunk.count(), place.within)..]
+            &chunk.entries()[offset(chunk.entries(), chunk.count(), position.within)..]
         })?;
         Some(f(item))
     }
@@ -415,7 +415,7 @@ impl List {
     }
 
     /// The chunk that holds element number `index`, which must be below `len`.
-    fn place(&self, index: usize) -> ChunkOffset {
+    fn locate(&self, index: usize) -> ChunkOffset {
         let Repr::Many(ring) = &self.0 else { return ChunkOffset { chunk: 0, within: index } };
         if index < ring.len / 2 {
             let mut before = 0;

@@ -18,7 +18,7 @@
 
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
-use crate::table::{Cursor, Place, Pointer, PointerTable, Table};
+use crate::table::{Cursor, Pointer, PointerTable, Table, TableHash};
 use ahash::RandomState;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -59,15 +59,15 @@ impl Members {
     /// The value of a member; `None` when it is not there.
     #[inline]
     pub fn get(&self, member: &[u8]) -> Option<&[u8]> {
-        self.table.get(self.place(member), |block| block.member() == member).map(Block::value)
+        self.table.get(self.hash_of(member), |block| block.member() == member).map(Block::value)
     }
 
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
-        self.table.get(self.place(member), |block| block.member() == member).is_some()
+        self.table.get(self.hash_of(member), |block| block.member() == member).is_some()
     }
 
-    /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the places of members.
+    /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the hashes of members.
     #[inline]
     pub fn table(&self) -> &Table {
         self.table.words()
@@ -80,28 +80,28 @@ impl Members {
 
     /// As [`Members::put`], for a field that expires at `at_ms`, milliseconds since 1970.
     pub fn put_until(&mut self, member: &[u8], value: &[u8], at_ms: Option<i64>) -> bool {
-        let place = self.place(member);
-        let Some(block) = self.table.get(place, |block| block.member() == member) else {
-            self.add(place, member, value, at_ms);
+        let hash = self.hash_of(member);
+        let Some(block) = self.table.get(hash, |block| block.member() == member) else {
+            self.add(hash, member, value, at_ms);
             return true;
         };
         // SAFETY: the table is borrowed exclusively, so nothing is borrowed from its blocks, and `value` cannot be.
         if block.time() != at_ms || !unsafe { block.overwrite(value) } {
-            self.replace(place, member, OwnedBlock::new(member, value, at_ms));
+            self.replace(hash, member, OwnedBlock::new(member, value, at_ms));
         }
         false
     }
 
     /// Puts a new block in the place of a member's present one.
-    fn replace(&mut self, place: Place, member: &[u8], new: OwnedBlock<true>) {
+    fn replace(&mut self, hash: TableHash, member: &[u8], new: OwnedBlock<true>) {
         self.block_bytes += new.block().size();
-        let old = self.table.replace(place, |block| block.member() == member, new);
+        let old = self.table.replace(hash, |block| block.member() == member, new);
         self.has_left(&old.unwrap_or_else(|_| unreachable!("a member just found can be replaced")));
     }
 
     /// True if the member was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        let removed = self.table.remove(self.place(member), |block| block.member() == member);
+        let removed = self.table.remove(self.hash_of(member), |block| block.member() == member);
         removed.is_some_and(|old| {
             self.has_left(&old);
             true
@@ -152,7 +152,7 @@ impl Members {
 
     /// Panics unless every member is found where it belongs, and the bytes add up. For tests.
     pub fn check_invariants(&self) {
-        self.table.check_invariants(&|block| self.place(block.member()).position);
+        self.table.check_invariants(&|block| self.hash_of(block.member()).position);
         let mut bytes = 0;
         self.table.for_each(&mut |block| {
             assert_eq!(self.get(block.member()), Some(block.value()));
@@ -162,16 +162,16 @@ impl Members {
     }
 
     #[inline]
-    fn place(&self, member: &[u8]) -> Place {
-        Place::of_hash(self.hasher.hash_one(member))
+    fn hash_of(&self, member: &[u8]) -> TableHash {
+        TableHash::of_hash(self.hasher.hash_one(member))
     }
 
     /// Adds a member that is not there yet.
-    fn add(&mut self, place: Place, member: &[u8], value: &[u8], at_ms: Option<i64>) {
+    fn add(&mut self, hash: TableHash, member: &[u8], value: &[u8], at_ms: Option<i64>) {
         let new = OwnedBlock::new(member, value, at_ms);
         self.block_bytes += new.block().size();
         let hasher = &self.hasher;
-        self.table.insert(place, new, |block| Place::of_hash(hasher.hash_one(block.member())).position);
+        self.table.insert(hash, new, |block| TableHash::of_hash(hasher.hash_one(block.member())).position);
     }
 
     fn has_left(&mut self, old: &OwnedBlock<true>) {
@@ -186,17 +186,17 @@ pub(crate) type TimedField<'a> = (&'a [u8], &'a [u8], Option<i64>);
 impl Members {
     /// The value of a field, and when it expires.
     pub fn get_timed(&self, field: &[u8]) -> Option<(&[u8], Option<i64>)> {
-        let block = self.table.get(self.place(field), |block| block.member() == field)?;
+        let block = self.table.get(self.hash_of(field), |block| block.member() == field)?;
         Some((block.value(), block.time()))
     }
 
     /// Sets when a field expires; `None`: never. False if there is no such field.
     pub fn set_time(&mut self, field: &[u8], at_ms: Option<i64>) -> bool {
-        let place = self.place(field);
-        let Some(block) = self.table.get(place, |block| block.member() == field) else { return false };
+        let hash = self.hash_of(field);
+        let Some(block) = self.table.get(hash, |block| block.member() == field) else { return false };
         if block.time() != at_ms {
             let new = OwnedBlock::new(field, block.value(), at_ms);
-            self.replace(place, field, new);
+            self.replace(hash, field, new);
         }
         true
     }
@@ -209,7 +209,7 @@ impl Members {
     /// The name of the field whose name has this hash and which expires at this time.
     pub fn find_timed(&self, hash: u64, at_ms: i64) -> Option<&[u8]> {
         let is = |block: Block<'_, true>| block.time() == Some(at_ms) && self.hash_of(block.member()) == hash;
-        self.table.get(Place::of_hash(hash), is).map(Block::member)
+        self.table.get(TableHash::of_hash(hash), is).map(Block::member)
     }
 
     pub fn iter_timed(&self) -> impl Iterator<Item = TimedField<'_>> + '_ {
@@ -231,7 +231,7 @@ impl Clone for Members {
         let mut copy = Members::with_capacity(self.len(), self.hasher.clone());
         self.table.for_each(&mut |block| {
             let (member, value) = block.parts();
-            copy.add(copy.place(member), member, value, block.time());
+            copy.add(copy.hash_of(member), member, value, block.time());
         });
         copy
     }
@@ -311,7 +311,7 @@ const HEAD_MAX: usize = FAR_TIME_BYTES + 2 * 5;
 /// Size and address step of blocks: a set needs a free bit in a pointer.
 const ALIGN: usize = 2;
 
-/// Lengths and the place of the first byte behind them.
+/// Lengths and the offset of the first byte behind them.
 #[derive(Clone, Copy)]
 struct Head {
     member: usize,

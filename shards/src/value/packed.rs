@@ -142,8 +142,8 @@ impl Packed {
         let (count, bytes) = elements().fold((0, 0), |(count, bytes), element| (count + 1, bytes + element.len()));
         Packed::filled(count, bytes, |mut rest| {
             for element in elements() {
-                let (place, behind) = rest.split_at_mut(element.len());
-                place.copy_from_slice(element);
+                let (target, behind) = rest.split_at_mut(element.len());
+                target.copy_from_slice(element);
                 rest = behind;
             }
         })

@@ -22,7 +22,7 @@ struct Schema {
     names: Packed,
     /// A byte for each name that is different for most other names: a search compares it first.
     fingerprints: Box<[u8]>,
-    places: Box<[Pos]>,
+    positions: Box<[Pos]>,
     /// For a schema of large hashes: the hash function of the table that one of them becomes.
     table_hasher: Option<Box<RandomState>>,
     /// The plain address of the names, without which a leak checker does not find them.
@@ -33,7 +33,7 @@ struct Schema {
 impl Schema {
     fn new(names: Packed, table_hasher: Option<&RandomState>) -> Schema {
         let fingerprints = names.iter().map(|name| name.with_bytes(fingerprint)).collect();
-        let places = std::iter::successors(names.first(), |&pos| names.next(pos)).collect();
+        let positions = std::iter::successors(names.first(), |&pos| names.next(pos)).collect();
         Schema {
             #[cfg(test)]
             _start: {
@@ -42,7 +42,7 @@ impl Schema {
             },
             names,
             fingerprints,
-            places,
+            positions,
             table_hasher: table_hasher.cloned().map(Box::new),
         }
     }
@@ -81,17 +81,17 @@ impl SchemaId {
     }
 
     pub(super) fn are_names<'a>(self, mut others: impl Iterator<Item = &'a [u8]>) -> bool {
-        let Schema { names, places, .. } = self.schema();
-        let is_next = |&place: &Pos| others.next().is_some_and(|name| names.is_at(place, &Encoded::new(name)));
-        places.iter().all(is_next) && others.next().is_none()
+        let Schema { names, positions, .. } = self.schema();
+        let is_next = |&position: &Pos| others.next().is_some_and(|name| names.is_at(position, &Encoded::new(name)));
+        positions.iter().all(is_next) && others.next().is_none()
     }
 
     /// The index of the field with this name.
     #[inline]
     pub fn index_of(self, name: &[u8]) -> Option<usize> {
-        let Schema { names, fingerprints, places, .. } = self.schema();
+        let Schema { names, fingerprints, positions, .. } = self.schema();
         let name = (fingerprint(name), Encoded::new(name));
-        memchr::memchr_iter(name.0, fingerprints).find(|&index| names.is_at(places[index], &name.1))
+        memchr::memchr_iter(name.0, fingerprints).find(|&index| names.is_at(positions[index], &name.1))
     }
 
     /// Makes a schema of the names; `None` when the process has [`SCHEMAS_MAX`] already.

@@ -179,7 +179,7 @@ impl Image {
 pub(super) fn drop_repeated_removals(lines: &mut Vec<Declaration>) {
     let is_same = |a: &Declaration, b: &Declaration| a.words.iter().zip(&b.words).all(|(a, b)| a.eq_ignore_ascii_case(b));
     let (of_variables, mut kept): (Vec<_>, Vec<_>) =
-        lines.drain(..).partition(|line| matches!(line.place.origin, Origin::Variable(_)));
+        lines.drain(..).partition(|line| matches!(line.location.origin, Origin::Variable(_)));
     for line in of_variables {
         if !kept.iter().any(|other| is_same(other, &line)) {
             kept.push(line);

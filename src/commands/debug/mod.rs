@@ -259,10 +259,10 @@ fn protocol(_c: &mut Call<'_>, args: Args<'_>, r: &mut Reply<'_>) -> Result<Acti
             if !r.resp3 {
                 return Err(Error::Text("ERR RESP2 is not supported by this command"));
             }
-            let place = r.deferred();
+            let header = r.deferred();
             r.bulk(b"server-cpu-usage");
             r.integer(42);
-            r.finish(place, Aggregate::Push, 2);
+            r.finish(header, Aggregate::Push, 2);
             r.bulk(b"Some real reply following the push reply");
         }
         () if is("verbatim") => r.verbatim("txt", b"This is a verbatim\nstring"),

@@ -394,7 +394,7 @@ pub(crate) fn replication(f: &Figures, text: &mut String) {
         let seconds = (f.steady - *since_ms).max(0) / 1000;
         let _infallible = write!(text, "kvcore_lost_replica{number}:ip={ip},port={port},seconds={seconds}\r\n");
     }
-    let (offset, backlog) = replication.place();
+    let (offset, backlog) = replication.offset_and_backlog();
     let (first_byte, len) = backlog.unwrap_or_default();
     lines!(text,
         "master_failover_state" => facts.failover,

@@ -211,7 +211,7 @@ fn histogram(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         move |_, _, parts, r| {
             let mut all = Counters::new(parts.first().map_or(0, |part| part.commands.len()));
             parts.iter().for_each(|part| all.add(part));
-            let place = r.deferred();
+            let header = r.deferred();
             let mut written = 0;
             for command in commands {
                 let Some(histogram) = &all.commands[command.index].histogram else { continue };
@@ -219,7 +219,7 @@ fn histogram(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
                 write_histogram(r, histogram);
                 written += 1;
             }
-            r.finish(place, Aggregate::Map, written);
+            r.finish(header, Aggregate::Map, written);
             Ok(())
         },
     )))

@@ -82,18 +82,18 @@ impl Coordinator {
         saved: Option<Saved>,
     ) -> Result<Loaded, LoadError> {
         let config = self.node.current_config();
-        let place = AofLocation::of(&config);
-        let manifest = upgraded(disk, &place, manifest(&config)?)?;
-        if place.directory.is_dir() {
-            leftovers::remove(disk, &place.directory);
-            let temporary = place.directory.join(format!("temp-{}", place.manifest_name()));
+        let location = AofLocation::of(&config);
+        let manifest = upgraded(disk, &location, manifest(&config)?)?;
+        if location.directory.is_dir() {
+            leftovers::remove(disk, &location.directory);
+            let temporary = location.directory.join(format!("temp-{}", location.manifest_name()));
             if temporary.exists() {
                 leftovers::remove_file(disk, &temporary);
             }
         }
         let has_files = manifest.load_order().next().is_some();
         if !has_files {
-            ignored::refuse_unlisted(&place)?;
+            ignored::refuse_unlisted(&location)?;
         }
         let member = resumption::membership(disk, &self.node, saved, has_files);
         if !has_files && to == LoadTo::Shards {
@@ -101,17 +101,17 @@ impl Coordinator {
         }
         let began = Moment::now();
         let rules = LoadRules { keeps_expired: true, replaces: false };
-        let bytes = total_bytes(&place, &manifest)?;
+        let bytes = total_bytes(&location, &manifest)?;
         // Only startup needs to repair files; those of a running node are intact.
         let Repaired { segments, found, may_be_edited, resumption } = match to {
-            LoadTo::Shards => repair(disk, &self.node, &config, &place, &manifest, member.as_ref())?,
+            LoadTo::Shards => repair(disk, &self.node, &config, &location, &manifest, member.as_ref())?,
             LoadTo::EmptiedShards | LoadTo::Beside => Default::default(),
         };
         resumption::restore_stream(&self.node, resumption);
         let mut session = Session::begin(self, bytes, rules, to);
         // Commands reach the other cores through the first core and could overtake the message that begins the load, so wait
         // until all cores have handled it. By then their pending log writes are in the files, too.
-        let read = session.flush().and_then(|()| session.load_files(disk, &config, &place, &manifest));
+        let read = session.flush().and_then(|()| session.load_files(disk, &config, &location, &manifest));
         session.finish(read, true)?;
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
         Ok(Loaded { manifest, segments, found, may_be_edited, member })
@@ -119,8 +119,8 @@ impl Coordinator {
 }
 
 /// Redis 7 moves a plain append-only file into the directory, as the base of a new manifest.
-fn upgraded(disk: &mut impl FileLayer, place: &AofLocation, manifest: Manifest) -> Result<Manifest, LoadError> {
-    let AofLocation { directory, stem, .. } = place;
+fn upgraded(disk: &mut impl FileLayer, location: &AofLocation, manifest: Manifest) -> Result<Manifest, LoadError> {
+    let AofLocation { directory, stem, .. } = location;
     let plain = Path::new(stem);
     let moved = directory.join(stem);
     let is_empty = manifest.base().is_none() && manifest.incremental().is_empty();
@@ -139,7 +139,7 @@ fn upgraded(disk: &mut impl FileLayer, place: &AofLocation, manifest: Manifest) 
         return fatal(format!("Can't open or create append-only dir {shown}: {}", os_reason(&error)));
     }
     if !half_done {
-        store(disk, directory, &place.manifest_name(), &upgraded).or_else(|error| fatal(error.to_string()))?;
+        store(disk, directory, &location.manifest_name(), &upgraded).or_else(|error| fatal(error.to_string()))?;
     }
     let moving = disk
         .rename(plain, &moved)
@@ -153,16 +153,16 @@ fn upgraded(disk: &mut impl FileLayer, place: &AofLocation, manifest: Manifest) 
 }
 
 /// Total size of all files in bytes. A missing file is fatal, as its contents are unknown.
-pub(super) fn total_bytes(place: &AofLocation, manifest: &Manifest) -> Result<u64, LoadError> {
+pub(super) fn total_bytes(location: &AofLocation, manifest: &Manifest) -> Result<u64, LoadError> {
     manifest.load_order().try_fold(0, |sum, entry| {
-        let path = entry.path(&place.directory);
+        let path = entry.path(&location.directory);
         match std::fs::metadata(&path) {
             Ok(facts) => Ok(sum + facts.len()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => fatal(format!(
                 "Fatal error: the append only file {} is missing, but the manifest {} names it. Restore the file; without it a part of the \
                  data set is lost",
                 path.display(),
-                place.manifest.display()
+                location.manifest.display()
             )),
             Err(error) => fatal(format!("Unable to obtain the AOF file {} length. stat: {}", path.display(), os_reason(&error))),
         }
@@ -173,12 +173,12 @@ pub(super) fn total_bytes(place: &AofLocation, manifest: &Manifest) -> Result<u6
 pub(super) struct Subject<'p> {
     pub name: String,
     pub path: PathBuf,
-    pub place: &'p AofLocation,
+    pub location: &'p AofLocation,
 }
 
 impl<'p> Subject<'p> {
-    pub(crate) fn of(place: &'p AofLocation, entry: &Entry) -> Self {
-        Subject { name: String::from_utf8_lossy(&entry.name).into_owned(), path: entry.path(&place.directory), place }
+    pub(crate) fn of(location: &'p AofLocation, entry: &Entry) -> Self {
+        Subject { name: String::from_utf8_lossy(&entry.name).into_owned(), path: entry.path(&location.directory), location }
     }
 
     pub(crate) fn open(&self) -> Result<Source, LoadError> {
@@ -208,12 +208,13 @@ impl<'p> Subject<'p> {
 
     /// What `--check-aof --fix` is to be given. Through the manifest it cuts segments, but of other files only the last.
     pub(crate) fn to_fix(&self) -> &Path {
-        let manifest = std::fs::read(&self.place.manifest).ok().and_then(|text| Manifest::parse(&text).ok());
-        let paths = |manifest: &Manifest| manifest.incremental().iter().map(|entry| entry.path(&self.place.directory)).collect();
+        let manifest = std::fs::read(&self.location.manifest).ok().and_then(|text| Manifest::parse(&text).ok());
+        let paths =
+            |manifest: &Manifest| manifest.incremental().iter().map(|entry| entry.path(&self.location.directory)).collect();
         let incremental: Vec<_> = manifest.as_ref().map_or_else(Vec::new, paths);
         // This file's own first line may be what is damaged.
         let is_segment = incremental.contains(&self.path) && incremental.iter().any(|path| Line::begins(path));
-        let last = manifest.and_then(|manifest| Some(manifest.load_order().last()?.path(&self.place.directory)));
-        if is_segment || last.as_ref() == Some(&self.path) { &self.place.manifest } else { &self.path }
+        let last = manifest.and_then(|manifest| Some(manifest.load_order().last()?.path(&self.location.directory)));
+        if is_segment || last.as_ref() == Some(&self.path) { &self.location.manifest } else { &self.path }
     }
 }

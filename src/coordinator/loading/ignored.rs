@@ -36,19 +36,20 @@ pub(super) fn settle_snapshot(disk: &mut GuardedDisk<'_, impl FileLayer>, config
 /// Refuses to start empty beside a base and segments that have lost their manifest. An empty primary would empty its replicas too.
 ///
 /// A crash before the first manifest leaves only one of the two kinds, and these are no data set.
-pub(super) fn refuse_unlisted(place: &AofLocation) -> Result<(), LoadError> {
-    let files = fs::read_dir(&place.directory).into_iter().flatten().flatten();
+pub(super) fn refuse_unlisted(location: &AofLocation) -> Result<(), LoadError> {
+    let files = fs::read_dir(&location.directory).into_iter().flatten().flatten();
     let names: Vec<String> = files.map(|file| file.file_name().display().to_string()).collect();
     let has = |kind: &str| {
-        let seq_of = |name: &String| name.strip_prefix(&place.stem)?.strip_prefix('.')?.strip_suffix(kind)?.parse::<i64>().ok();
+        let seq_of =
+            |name: &String| name.strip_prefix(&location.stem)?.strip_prefix('.')?.strip_suffix(kind)?.parse::<i64>().ok();
         names.iter().any(|name| seq_of(name).is_some())
     };
     if (has(".base.rdb") || has(".base.aof")) && has(".incr.aof") {
         return fatal(format!(
             "Fatal error: {} has append only files, but no manifest {} lists them. Restore the manifest, or move the files away to \
              start without them",
-            place.directory.display(),
-            place.manifest.display()
+            location.directory.display(),
+            location.manifest.display()
         ));
     }
     Ok(())

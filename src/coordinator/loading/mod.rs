@@ -186,12 +186,12 @@ impl Coordinator {
         persistence.close_for_another(load.phase());
         let loaded = match load {
             ReplicaLoad::File { path, file } => {
-                let place = config.dbfilename.path();
-                let placed = put_in_place(disk, &path, &file, place);
-                let loaded = placed.and_then(|()| self.load_rdb(place, rules, LoadTo::EmptiedShards));
+                let target = config.dbfilename.path();
+                let placed = put_in_place(disk, &path, &file, target);
+                let loaded = placed.and_then(|()| self.load_rdb(target, rules, LoadTo::EmptiedShards));
                 if config.rdb_del_sync_files && !config.keeps_data() {
                     log::notice("Removing the RDB file obtained from the master. This replica has persistence disabled");
-                    let _gone_already = std::fs::remove_file(place);
+                    let _gone_already = std::fs::remove_file(target);
                 }
                 loaded
             }

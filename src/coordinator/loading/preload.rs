@@ -42,16 +42,16 @@ impl Coordinator {
         let name = path.file_name().unwrap_or_default();
         let is_manifest = name.as_bytes().ends_with(b".manifest");
         let manifest = if is_manifest { manifest_at(path)? } else { Manifest::of_plain_file(name.as_bytes()) };
-        let place = AofLocation {
+        let location = AofLocation {
             directory: path.parent().unwrap_or(Path::new("")).to_owned(),
             stem: name.to_string_lossy().into_owned(),
             manifest: path.to_owned(),
             is_read_only: true,
         };
-        let bytes = total_bytes(&place, &manifest)?;
-        verify(&self.node, &place, &manifest)?;
+        let bytes = total_bytes(&location, &manifest)?;
+        verify(&self.node, &location, &manifest)?;
         let mut session = Session::begin(self, bytes, LoadRules { keeps_expired: true, replaces: false }, LoadTo::Shards);
-        let read = session.flush().and_then(|()| session.load_files(disk, config, &place, &manifest));
+        let read = session.flush().and_then(|()| session.load_files(disk, config, &location, &manifest));
         session.finish(read, true)
     }
 }

@@ -48,14 +48,14 @@ struct Surveyed<'p> {
     bytes: u64,
     end: End,
     contents: Contents,
-    /// Set if `end` is not the file's end, but the last good place before a fault.
+    /// Set if `end` is not the file's end, but the last good offset before a fault.
     corrupt_tail: Option<CorruptTail>,
 }
 
 #[derive(Clone, Copy)]
 struct CorruptTail {
     cause: Corrupt,
-    /// From the last good place on, without trailing zeros.
+    /// From the last good offset on, without trailing zeros.
     bytes: u64,
 }
 
@@ -73,13 +73,13 @@ pub(super) fn repair(
     disk: &mut impl FileLayer,
     node: &Node,
     config: &Config,
-    place: &AofLocation,
+    location: &AofLocation,
     manifest: &Manifest,
     member: Option<&Saved>,
 ) -> Result<Repaired, LoadError> {
     let mut contents = Vec::new();
     let mut subjects = Vec::new();
-    let files = survey_all(node, place, manifest.incremental(), config.aof_load_corrupt_tail_max_size)?;
+    let files = survey_all(node, location, manifest.incremental(), config.aof_load_corrupt_tail_max_size)?;
     let ends: Vec<_> = files.iter().map(|file| (file.bytes, file.end, file.corrupt_tail)).collect();
     for file in files {
         contents.push(file.contents);
@@ -95,15 +95,15 @@ pub(super) fn repair(
         }
     }
     let paths: Vec<_> = subjects.iter().map(|subject| &*subject.path).collect();
-    let mut recovery = decide(place, &contents, &paths)?;
-    let (base, base_digest) = match manifest.base().map(|base| (base, base.path(&place.directory))) {
+    let mut recovery = decide(location, &contents, &paths)?;
+    let (base, base_digest) = match manifest.base().map(|base| (base, base.path(&location.directory))) {
         None => (None, BaseDigest::default()),
         Some((_, path)) if rdb::is_edited(config, &path) => (None, BaseDigest::EDITED),
         // Any other base may go on with commands.
         Some((base, path)) => (rdb::position_of(&path).filter(|_| base.name.ends_with(b".rdb")), BaseDigest::of(base.seq, &path)),
     };
     let of_leader = member
-        .and_then(|_| resumption::of_leader(place, base_digest, &contents, &paths))
+        .and_then(|_| resumption::of_leader(location, base_digest, &contents, &paths))
         // The rule for crashes must not cut below that position.
         .map(|latest| Latest { is_exact: latest.is_exact && recovery.cuts.is_empty(), ..latest });
     let of_checkpoint = checkpoint::latest((base, base_digest), &contents, &recovery);
@@ -133,7 +133,7 @@ pub(super) fn repair(
         File::open(&subject.path).and_then(|file| disk.sync(&file)).or_else(|error| subject.unreadable(&error))?;
     }
     // Directory entries may be unsynced too: a power failure must not restore the previous manifest.
-    for directory in [&place.directory, Path::new(".")] {
+    for directory in [&location.directory, Path::new(".")] {
         let fails = |error| fatal(format!("Fail to fsync AOF directory {}: {}", directory.display(), os_reason(&error)));
         disk.sync_directory(directory).or_else(fails)?;
     }
@@ -148,24 +148,24 @@ pub(super) fn repair(
     let exact = latest.filter(|latest| latest.is_exact).map(|latest| latest.position);
     for (own, entry) in contents.iter_mut().zip(manifest.incremental()) {
         if recovery.cuts.contains_key(&own.segment) || !recovery.completions_of(own.segment).is_empty() {
-            *own = survey(node, place, entry)?.contents;
+            *own = survey(node, location, entry)?.contents;
         }
     }
     for own in windows::unclosed(&contents) {
         let at = contents.partition_point(|earlier| earlier.segment < own.segment);
         append_if_room(disk, &subjects[at], windows::whole_to(windows::last_number(&contents)))?;
     }
-    let after_crash = || resumption::after_crash(config, place, base_digest, &contents, &paths);
+    let after_crash = || resumption::after_crash(config, location, base_digest, &contents, &paths);
     Ok(Repaired {
         found: Found { exact, estimate, is_append_only: true },
-        may_be_edited: !resumption::are_unedited(place, base_digest, &contents, &paths, latest_offset),
+        may_be_edited: !resumption::are_unedited(location, base_digest, &contents, &paths, latest_offset),
         resumption: if node.replication.is_replica() { None } else { exact.map(Into::into).or_else(after_crash) },
         segments: contents,
     })
 }
 
-fn decide(place: &AofLocation, contents: &[Contents], paths: &[&Path]) -> Result<Recovery, LoadError> {
-    let manifest = place.manifest.display();
+fn decide(location: &AofLocation, contents: &[Contents], paths: &[&Path]) -> Result<Recovery, LoadError> {
+    let manifest = location.manifest.display();
     let mut recovery = recover(contents).or_else(|disagreement| {
         fatal(format!("{disagreement}. One of the append only files of {manifest} is not what was written"))
     })?;
@@ -176,14 +176,14 @@ fn decide(place: &AofLocation, contents: &[Contents], paths: &[&Path]) -> Result
 }
 
 /// Fails if a start would repair the incremental files of `manifest`.
-pub(super) fn verify(node: &Node, place: &AofLocation, manifest: &Manifest) -> Result<(), LoadError> {
-    let files = survey_all(node, place, manifest.incremental(), 0)?;
+pub(super) fn verify(node: &Node, location: &AofLocation, manifest: &Manifest) -> Result<(), LoadError> {
+    let files = survey_all(node, location, manifest.incremental(), 0)?;
     let contents: Vec<_> = files.iter().map(|file| file.contents.clone()).collect();
     let paths: Vec<_> = files.iter().map(|file| &*file.subject.path).collect();
-    if decide(place, &contents, &paths).is_ok_and(|recovery| recovery.cuts.is_empty() && recovery.completions.is_empty()) {
+    if decide(location, &contents, &paths).is_ok_and(|recovery| recovery.cuts.is_empty() && recovery.completions.is_empty()) {
         return Ok(());
     }
-    let path = place.manifest.display();
+    let path = location.manifest.display();
     fatal(format!(
         "The append only files of {path} are incomplete, and preload-file changes no file. Make a backup of the directory, then run \
          kvcore --check-aof --fix {path}"
@@ -245,7 +245,7 @@ fn append_if_room(disk: &mut impl FileLayer, subject: &Subject<'_>, line: Vec<u8
 /// Scans all files, as many in parallel as there are CPUs. Fails if their corrupt tails together exceed `corrupt_bytes_max`.
 fn survey_all<'p>(
     node: &Node,
-    place: &'p AofLocation,
+    location: &'p AofLocation,
     entries: &[Entry],
     corrupt_bytes_max: u64,
 ) -> Result<Vec<Surveyed<'p>>, LoadError> {
@@ -256,7 +256,7 @@ fn survey_all<'p>(
             let at = next.fetch_add(1, Ordering::Relaxed);
             entries.get(at).map(|entry| (at, entry))
         } {
-            surveyed.push((at, survey(node, place, entry)?));
+            surveyed.push((at, survey(node, location, entry)?));
         }
         Ok(surveyed)
     };
@@ -292,8 +292,8 @@ fn survey_all<'p>(
     Ok(all.into_iter().map(|(_, surveyed)| surveyed).collect())
 }
 
-fn survey<'p>(node: &Node, place: &'p AofLocation, entry: &Entry) -> Result<Surveyed<'p>, LoadError> {
-    let subject = Subject::of(place, entry);
+fn survey<'p>(node: &Node, location: &'p AofLocation, entry: &Entry) -> Result<Surveyed<'p>, LoadError> {
+    let subject = Subject::of(location, entry);
     let mut source = subject.open()?;
     let bytes = source.len;
     let written =
@@ -375,7 +375,7 @@ pub(super) fn cut_tail(
             (offset, true)
         }
     };
-    if subject.place.is_read_only {
+    if subject.location.is_read_only {
         return subject.damaged(&"it ends unexpectedly, and preload-file changes no file", offset);
     }
     if loses && !config.aof_load_truncated {
@@ -450,8 +450,8 @@ mod tests {
         let entries = files.open_segments(&stem, 1, 1).expect("there are numbers left");
         std::fs::write(entries[0].path(&directory), "").expect("written");
         let (node, mut disk) = (bare_node(Default::default(), 1).0, Noting::default());
-        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
-        assert!(repair(&mut disk, &node, &Config::default(), &place, &files, None).is_ok());
+        let location = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
+        assert!(repair(&mut disk, &node, &Config::default(), &location, &files, None).is_ok());
         assert_eq!(disk.0, ["sync".to_owned(), format!("sync {}", folder.path().display()), "sync .".to_owned()]);
     }
 
@@ -466,10 +466,10 @@ mod tests {
         std::fs::write(path(&first), &head).expect("written");
         let text = [head.clone(), Line::after(SegmentSeq(first.seq), head.len() as u64)].concat();
         std::fs::write(path(&second), &text).expect("written");
-        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
+        let location = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
         let node = bare_node(Default::default(), 1).0;
         for _start in 0..2 {
-            assert!(repair(&mut Noting::default(), &node, &Config::default(), &place, &files, None).is_ok());
+            assert!(repair(&mut Noting::default(), &node, &Config::default(), &location, &files, None).is_ok());
             assert_eq!(std::fs::read(path(&second)).expect("read"), [&text, SETTLED].concat());
         }
     }
@@ -485,11 +485,11 @@ mod tests {
         for (entry, text) in entries.iter().zip(&texts) {
             std::fs::write(entry.path(&directory), text).expect("written");
         }
-        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
+        let location = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
         let node = bare_node(Default::default(), 1).0;
         let [completing, idle] = [(); 2].map(|()| {
             let mut disk = Noting::default();
-            assert!(repair(&mut disk, &node, &Config::default(), &place, &files, None).is_ok());
+            assert!(repair(&mut disk, &node, &Config::default(), &location, &files, None).is_ok());
             disk.0.len()
         });
         assert_eq!(completing, idle + 1);
@@ -572,7 +572,7 @@ mod tests {
         let (stem, directory, mut files) = ("file".to_owned(), folder.path().to_owned(), Manifest::default());
         let entries = files.open_segments(&stem, 1, 9).expect("there are numbers left");
         let paths: Vec<_> = entries.iter().map(|entry| entry.path(&directory)).collect();
-        let place = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
+        let location = AofLocation { manifest: directory.join("file.manifest"), directory, stem, is_read_only: false };
         let (node, config) = (bare_node(Default::default(), 1).0, Config::default());
         for seed in 0..60 {
             let texts = after_a_power_cut(&mut Random::new(seed));
@@ -585,7 +585,7 @@ mod tests {
                     std::fs::write(path, text).expect("written");
                 }
                 let [first, second] =
-                    [steps, usize::MAX].map(|steps| repair(&mut Dying(steps), &node, &config, &place, &files, None).is_ok());
+                    [steps, usize::MAX].map(|steps| repair(&mut Dying(steps), &node, &config, &location, &files, None).is_ok());
                 assert!(second, "seed {seed}, after {steps} steps");
                 (first, paths.iter().map(|path| std::fs::read_to_string(path).expect("read")).collect::<Vec<_>>())
             };

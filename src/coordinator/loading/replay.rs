@@ -44,18 +44,18 @@ impl Session<'_> {
         &mut self,
         disk: &mut impl FileLayer,
         config: &Config,
-        place: &AofLocation,
+        location: &AofLocation,
         manifest: &Manifest,
     ) -> Result<(), LoadError> {
         let head_of = |entry: &Entry| {
-            let path = entry.path(&place.directory);
+            let path = entry.path(&location.directory);
             (Line::of_file(&path), std::fs::metadata(&path).map_or(0, |facts| facts.len()))
         };
         let files: Vec<_> = manifest.load_order().map(|entry| (entry, head_of(entry))).collect();
         let mut left = files.len();
         for set in sets(&files, |(_, head)| *head) {
             let began = Moment::now();
-            let open = |(entry, (line, _)): &(&Entry, _)| Reading::open(Subject::of(place, entry), *line, config);
+            let open = |(entry, (line, _)): &(&Entry, _)| Reading::open(Subject::of(location, entry), *line, config);
             let mut readings = set.iter().map(open).collect::<Result<Vec<_>, _>>()?;
             self.tell_first(Load::File);
             let mut commands = Commands::default();
@@ -156,7 +156,7 @@ impl Session<'_> {
 
     /// Loads the file's RDB preamble, and returns the offset of its end.
     fn read_preamble(&mut self, reading: &mut Reading<'_>) -> Result<u64, LoadError> {
-        let is_plain = reading.subject.name == reading.subject.place.stem;
+        let is_plain = reading.subject.name == reading.subject.location.stem;
         let (what, of) = if is_plain {
             ("preamble from AOF file", "preamble of the AOF file")
         } else {

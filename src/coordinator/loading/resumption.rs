@@ -84,9 +84,9 @@ pub(super) fn rewinds(node: &Node, config: &Config, member: Option<&Saved>, late
 }
 
 /// The newest position of a former leader that its [position file](position) has and its `segments` meet.
-pub(super) fn of_leader(place: &AofLocation, base: BaseDigest, segments: &[Contents], paths: &[&Path]) -> Option<Latest> {
+pub(super) fn of_leader(location: &AofLocation, base: BaseDigest, segments: &[Contents], paths: &[&Path]) -> Option<Latest> {
     let unedited: Vec<_> = segments.iter().zip(paths.iter().copied()).skip(digests::first_unedited(segments)?).collect();
-    let records = PositionRecord::read_all(&position::path_in(&place.directory, &place.stem));
+    let records = PositionRecord::read_all(&position::path_in(&location.directory, &location.stem));
     records.iter().filter(|record| record.base.admits(base)).find_map(|record| record.latest(&unedited))
 }
 
@@ -115,12 +115,12 @@ pub(super) fn restore_stream(node: &Node, stored: Option<Resumption>) {
 /// Where a primary that has crashed under writes goes on, by its [position file](position). `segments` are repaired.
 pub(super) fn after_crash(
     config: &Config,
-    place: &AofLocation,
+    location: &AofLocation,
     base: BaseDigest,
     segments: &[Contents],
     paths: &[&Path],
 ) -> Option<Resumption> {
-    let record = PositionRecord::read_all(&position::path_in(&place.directory, &place.stem)).into_iter().next()?;
+    let record = PositionRecord::read_all(&position::path_in(&location.directory, &location.stem)).into_iter().next()?;
     let first = digests::first_unedited(segments).filter(|_| record.base.admits(base))?;
     let unedited: Vec<_> = segments.iter().zip(paths.iter().copied()).skip(first).collect();
     // Replicas can fetch only what fits into the backlog.
@@ -132,7 +132,7 @@ pub(super) fn after_crash(
 /// Whether the repaired files are provably what the node has written as a part of a replication stream. Others may have been edited, and
 /// may then hold data that no other node has. `latest`: the offset of the newest position that the files meet.
 pub(super) fn are_unedited(
-    place: &AofLocation,
+    location: &AofLocation,
     base: BaseDigest,
     segments: &[Contents],
     paths: &[&Path],
@@ -141,7 +141,8 @@ pub(super) fn are_unedited(
     // A primary that has crashed under writes has no checkpoint behind its last commands, but a record in its position file.
     let is_listed = |end: &LogEnd| segments.iter().any(|own| own.segment == end.segment);
     let is_later = |record: &PositionRecord| Some(record.position.offset) > latest && record.ends.iter().all(is_listed);
-    let record = PositionRecord::read_all(&position::path_in(&place.directory, &place.stem)).into_iter().next().filter(is_later);
+    let record =
+        PositionRecord::read_all(&position::path_in(&location.directory, &location.stem)).into_iter().next().filter(is_later);
     let files: Vec<_> = segments.iter().zip(paths.iter().copied()).collect();
     let is_met = |record: PositionRecord| record.base.admits(base) && record.latest(&files).is_some();
     digests::first_unedited(segments) == Some(0) && record.map_or(latest.is_some(), is_met)

@@ -7,7 +7,7 @@
 //! Of the queue and the buffer, only a released prefix may leave. The rest waits until a [place](crate::exchange::order) is committed.
 
 use super::meter::OutputMeter;
-use crate::core::reorder::{Reorder, ReplyPlace};
+use crate::core::reorder::{Reorder, ReplySeq};
 use crate::observe::clock::SteadyMs;
 use bytes::{Buf, Bytes};
 use kvheap::budget;
@@ -33,12 +33,12 @@ pub(crate) struct Output {
     pub reorder: Reorder,
     /// Output that may be sent.
     buffer: Vec<u8>,
-    /// The place in `reorder` of the latest PUBLISH that went to other cores.
-    published: Option<ReplyPlace>,
-    /// The place of a command that was sent to its shard without a successor. The next command waits for it.
-    sent_alone: Option<ReplyPlace>,
+    /// The sequence number in `reorder` of the latest PUBLISH that went to other cores.
+    published: Option<ReplySeq>,
+    /// The sequence number of a command that was sent to its shard without a successor. The next command waits for it.
+    sent_alone: Option<ReplySeq>,
     /// The same for the latest search. Only further searches may begin before it is answered.
-    sent_search: Option<ReplyPlace>,
+    sent_search: Option<ReplySeq>,
     /// How many bytes of the queue and the buffer may leave.
     released: usize,
     /// `(place, len)`: the next `len` bytes wait until that place of the order is committed. `None`: no output waits.
@@ -46,7 +46,7 @@ pub(crate) struct Output {
     /// A command has run whose reply is suppressed by CLIENT REPLY. The connection is held as it would be for that reply.
     has_absent_reply: bool,
     /// The last of the awaited replies that the output waits for; see [`Output::waits_for_replies`].
-    held_until: Option<ReplyPlace>,
+    held_until: Option<ReplySeq>,
     /// Bytes handed to the kernel and not yet sent.
     sending: usize,
     /// Output that goes after what is being sent and before `buffer`. `None` unless the client reads slowly, or gets a long value.
@@ -120,14 +120,10 @@ impl Output {
         self.end_reply(start, None);
     }
 
-    /// Like [`Output::write`], but ahead of the reply at `place`.
+    /// Like [`Output::write`], but ahead of the reply with number `seq`.
     #[inline]
-    pub(crate) fn write_before(&mut self, place: ReplyPlace, write: impl FnOnce(&mut Vec<u8>)) {
-        if self.reorder.is_empty() {
-            write(&mut self.buffer)
-        } else {
-            write(self.reorder.message_before(place, &mut self.buffer))
-        }
+    pub(crate) fn write_before(&mut self, seq: ReplySeq, write: impl FnOnce(&mut Vec<u8>)) {
+        if self.reorder.is_empty() { write(&mut self.buffer) } else { write(self.reorder.message_before(seq, &mut self.buffer)) }
     }
 
     /// The buffer to which a command appends its reply. [`Output::end_reply`] follows.
@@ -196,18 +192,18 @@ impl Output {
     // ---- replies of other cores ----
 
     #[inline]
-    pub(crate) fn note_publish(&mut self, place: ReplyPlace) {
-        self.published = Some(place);
+    pub(crate) fn note_publish(&mut self, seq: ReplySeq) {
+        self.published = Some(seq);
     }
 
     #[inline]
-    pub(crate) fn note_alone(&mut self, place: ReplyPlace) {
-        self.sent_alone = Some(place);
+    pub(crate) fn note_alone(&mut self, seq: ReplySeq) {
+        self.sent_alone = Some(seq);
     }
 
     #[inline]
-    pub(crate) fn note_search(&mut self, place: ReplyPlace) {
-        self.sent_search = Some(place);
+    pub(crate) fn note_search(&mut self, seq: ReplySeq) {
+        self.sent_search = Some(seq);
     }
 
     #[inline]
@@ -229,13 +225,13 @@ impl Output {
 
     #[inline]
     pub(crate) fn awaits_lone_command(&mut self) -> bool {
-        self.sent_alone.take_if(|place| self.reorder.has_passed(*place));
+        self.sent_alone.take_if(|seq| self.reorder.has_passed(*seq));
         self.sent_alone.is_some()
     }
 
     #[inline]
     pub(crate) fn awaits_search(&mut self) -> bool {
-        self.sent_search.take_if(|place| self.reorder.has_passed(*place));
+        self.sent_search.take_if(|seq| self.reorder.has_passed(*seq));
         self.sent_search.is_some()
     }
 
@@ -248,10 +244,10 @@ impl Output {
         !self.reorder.is_empty() && self.sent_search == Some(self.reorder.youngest())
     }
 
-    /// Delivers the reply for a reserved place; false if CLIENT REPLY has suppressed it.
+    /// Delivers the awaited reply with this sequence number; false if CLIENT REPLY has suppressed it.
     #[inline]
-    pub(crate) fn fill(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
-        let is_shown = self.reorder.fill(place, reply, &mut self.buffer);
+    pub(crate) fn fill(&mut self, seq: ReplySeq, reply: &[u8]) -> bool {
+        let is_shown = self.reorder.fill(seq, reply, &mut self.buffer);
         if let Some(parts) = self.reorder.take_passed() {
             self.insert_shared(parts);
         }
@@ -263,11 +259,11 @@ impl Output {
     /// Takes a reply from another core; false if it is discarded. Long replies lower the limit on awaited replies, so that no
     /// client makes another core produce many of them in a row.
     #[inline]
-    pub(crate) fn take_reply(&mut self, place: ReplyPlace, reply: &[u8]) -> bool {
+    pub(crate) fn take_reply(&mut self, seq: ReplySeq, reply: &[u8]) -> bool {
         if reply.len() > LONG_REPLY && self.reorder.copied_bytes() > HELD_BUFFER_MAX {
-            return self.take_shared(place, &[], vec![(0, Bytes::copy_from_slice(reply))]);
+            return self.take_shared(seq, &[], vec![(0, Bytes::copy_from_slice(reply))]);
         }
-        let is_shown = self.fill(place, reply);
+        let is_shown = self.fill(seq, reply);
         if reply.len() > LONG_REPLY {
             self.note_long_reply(reply.len());
         } else if is_shown || !self.is_discarding {
@@ -276,11 +272,11 @@ impl Output {
         is_shown
     }
 
-    /// Takes the short replies for `count` places, from `place` on.
+    /// Takes the `count` short replies, from number `seq` on.
     #[inline]
-    pub(crate) fn take_replies(&mut self, place: ReplyPlace, count: u32, replies: &[u8]) -> bool {
-        self.reorder.join_next(place, count - 1);
-        let is_shown = self.fill(place.wrapping_add(count - 1), replies);
+    pub(crate) fn take_replies(&mut self, seq: ReplySeq, count: u32, replies: &[u8]) -> bool {
+        self.reorder.join_next(seq, count - 1);
+        let is_shown = self.fill(seq.wrapping_add(count - 1), replies);
         if is_shown || !self.is_discarding {
             self.note_short_replies(count);
         }
@@ -288,17 +284,17 @@ impl Output {
     }
 
     /// Like [`Output::take_reply`], for a reply into which `shared` parts are to be inserted, each at its position.
-    pub(crate) fn take_shared(&mut self, place: ReplyPlace, reply: &[u8], shared: Vec<(usize, Bytes)>) -> bool {
+    pub(crate) fn take_shared(&mut self, seq: ReplySeq, reply: &[u8], shared: Vec<(usize, Bytes)>) -> bool {
         self.note_long_reply(reply.len() + shared.iter().map(|(_, part)| part.len()).sum::<usize>());
-        shared.into_iter().for_each(|(at, part)| self.reorder.share(place, at, part));
-        self.fill(place, reply)
+        shared.into_iter().for_each(|(at, part)| self.reorder.share(seq, at, part));
+        self.fill(seq, reply)
     }
 
-    /// Discards the replies from `place` on, and awaits no more than `answered` at once from now on.
-    pub(super) fn discard_from(&mut self, place: ReplyPlace, answered: u32) {
+    /// Discards the replies from number `seq` on, and awaits no more than `answered` at once from now on.
+    pub(super) fn discard_from(&mut self, seq: ReplySeq, answered: u32) {
         self.awaited_max = u32::from(self.awaited_max).min(answered.max(1)) as u16;
         self.is_discarding = true;
-        self.reorder.discard_from(place);
+        self.reorder.discard_from(seq);
     }
 
     pub(super) fn end_discarding(&mut self) {
@@ -597,9 +593,9 @@ mod tests {
     #[test]
     fn a_reply_that_is_discarded_counts_as_dropped() {
         let mut output = Output::new();
-        let place = output.reorder.next_place();
+        let seq = output.reorder.next_seq();
         output.reorder.await_replies(1, true);
-        assert!(!output.fill(place, b"+OK\r\n") && output.has_absent_reply);
+        assert!(!output.fill(seq, b"+OK\r\n") && output.has_absent_reply);
     }
 
     #[test]

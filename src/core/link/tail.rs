@@ -5,13 +5,13 @@
 //! input, and nothing follows them until they are back. Those without a reply run again when the client has read the others.
 
 use super::Link;
-use crate::core::reorder::ReplyPlace;
+use crate::core::reorder::ReplySeq;
 use kvprotocol::{Limits, Parsed, Parser};
 use kvshard::Args;
 
 pub(super) struct Tail {
     /// That of the first reply.
-    first: ReplyPlace,
+    first: ReplySeq,
     /// The length of the requests, with which the pending input begins.
     bytes: usize,
     /// The positions of the withheld commands.
@@ -26,7 +26,7 @@ impl Link {
 
     /// The next command is the first of a tail, unless one has begun.
     pub(crate) fn begin_tail(&mut self) {
-        let first = self.output.reorder.next_place();
+        let first = self.output.reorder.next_seq();
         self.tail.get_or_insert_with(|| Box::new(Tail { first, bytes: 0, withheld: Vec::new() }));
     }
 
@@ -37,7 +37,7 @@ impl Link {
 
     /// A shard has withheld the command whose reply has this place.
     #[cold]
-    pub(crate) fn withhold(&mut self, place: ReplyPlace) {
+    pub(crate) fn withhold(&mut self, place: ReplySeq) {
         let tail = self.tail.as_mut().expect("a tail lasts until its commands are back");
         let position = place.wrapping_sub(tail.first);
         tail.withheld.push(position);

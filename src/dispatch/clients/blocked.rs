@@ -140,7 +140,7 @@ impl BlockedClients {
         waiter: &Arc<Waiter>,
     ) {
         let index = origin.index;
-        let place = origin.place;
+        let place = origin.seq;
         let connection = core.connections.get(index).filter(|connection| connection.generation == origin.generation);
         let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
             // The client was served meanwhile, or has disconnected; in that case nobody else would remove its waiter.

@@ -371,9 +371,9 @@ impl Engine {
             && connection.link.output.reorder.len() == 1
             && (core.view.keeps_effects() || route::orders_events(&core.view));
         if stalls {
-            connection.stall = Stall::AwaitingBlock(origin.place);
+            connection.stall = Stall::AwaitingBlock(origin.seq);
         } else if is_alone {
-            connection.link.output.note_alone(origin.place);
+            connection.link.output.note_alone(origin.seq);
         }
         let is_followed = is_split && !stalls && !is_alone;
         Some(Item { origin, session, command, may_restart, is_barrier: false, key, is_followed, rank: Rank::default() })

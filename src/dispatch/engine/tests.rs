@@ -247,7 +247,7 @@ fn a_command_from_another_core_is_not_refused_for_a_load_that_has_ended() {
         core: engine.host.core.view.id(),
         index: crate::exchange::ConnectionId(0),
         generation: 1,
-        place: connection.link.output.reorder.await_reply(),
+        seq: connection.link.output.reorder.await_reply(),
     };
     let session = connection.client.session;
     let item = Item {

@@ -1,8 +1,8 @@
 //! Groups: the transactions that a core's connections begin in one slice, and that may lose their position in the order, take it together.
 //!
-//! A core has one open group of each [`GroupKind`]. A transaction joins it, and reserves the place of its reply; its connection
-//! does not wait. The groups are closed and posted at the end of the slice, or once they are expected to take one. One that needs all shards stays open
-//! while the previous one waits for them.
+//! A core has one open group of each [`GroupKind`]. A transaction joins it, and reserves the sequence number of its reply; its
+//! connection does not wait. The groups are closed and posted at the end of the slice, or once they are expected to take one. One
+//! that needs all shards stays open while the previous one waits for them.
 //!
 //! A connection's commands keep their order. While one of its transactions is unanswered, its later commands join a group too, or
 //! wait: see [`route`](super::route).
@@ -129,7 +129,7 @@ impl Groups {
         mesh.counters_mut().transactions[kind as usize] += 1;
         let connection = &mut connections[index];
         let origin = mesh.reserve_reply(index, connection);
-        connection.joined = Some(Joined { place: origin.place, kind, group: self.closed[kind as usize] });
+        connection.joined = Some(Joined { place: origin.seq, kind, group: self.closed[kind as usize] });
         (origin, connection.client.session)
     }
 

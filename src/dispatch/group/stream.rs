@@ -35,7 +35,7 @@ use std::ops::Range;
 /// Fewer transactions are not worth a round of their own. Few in tests, so that the simulated node has such rounds.
 const RUN_MIN: usize = if cfg!(test) { 2 } else { 16 };
 /// In place of a connection.
-const NOBODY: Origin = Origin { core: ShardId::FIRST, index: ConnectionId(u32::MAX), generation: u32::MAX, place: 0 };
+const NOBODY: Origin = Origin { core: ShardId::FIRST, index: ConnectionId(u32::MAX), generation: u32::MAX, seq: 0 };
 
 /// Consecutive commands of the stream.
 pub(crate) struct Stretch {

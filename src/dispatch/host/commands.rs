@@ -51,7 +51,7 @@ impl Host {
         }
         let Item { origin, session, is_followed, may_restart, is_barrier, .. } = item;
         let connection = &self.core.connections[origin.index];
-        let stalls = connection.stall == Stall::AwaitingBlock(origin.place);
+        let stalls = connection.stall == Stall::AwaitingBlock(origin.seq);
         let run = StepRun { session, may_restart, is_barrier, stalls, ..StepRun::of(origin, connection, is_followed) };
         self.mesh.send_command(run, shard, (item.command, args, item.key));
         self.core.counters.hops += u64::from(shard != self.core.view.id());
@@ -155,7 +155,7 @@ impl Host {
             let reply = &replies.bytes[start..item.end];
             start = item.end;
             self.mesh.count_answers(item.count as usize);
-            let Origin { index, generation, place, .. } = item.origin;
+            let Origin { index, generation, seq, .. } = item.origin;
             let alive = core.connections.get(index).is_some_and(|c| c.generation == generation);
             let ReplyExtras { waits, slow, overflowed, shared, is_withheld } =
                 item.news.map_or_else(ReplyExtras::default, |news| *news);
@@ -168,18 +168,18 @@ impl Host {
             }
             let Some(connection) = core.connections.get_mut(index).filter(|_| alive) else { continue };
             if is_withheld {
-                connection.link.withhold(place);
+                connection.link.withhold(seq);
             }
             let most = || connection.client.session.output_max(&core.view.config().client_output_buffer_limit);
             let overflowed =
                 overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.output.pending() > most());
             let is_shown = match shared.is_empty() {
-                _ if overflowed => connection.link.output.take_replies(place, item.count, &[]),
-                true if item.count > 1 => connection.link.output.take_replies(place, item.count, reply),
-                true => connection.link.output.take_reply(place, reply),
-                false => connection.link.output.take_shared(place, reply, shared),
+                _ if overflowed => connection.link.output.take_replies(seq, item.count, &[]),
+                true if item.count > 1 => connection.link.output.take_replies(seq, item.count, reply),
+                true => connection.link.output.take_reply(seq, reply),
+                false => connection.link.output.take_shared(seq, reply, shared),
             };
-            if connection.stall == Stall::AwaitingBlock(place) {
+            if connection.stall == Stall::AwaitingBlock(seq) {
                 core.connections.resume(index);
             }
             if core.connections[index].link.output.copied_bytes() > LONG_REPLY {

@@ -26,7 +26,7 @@ pub(crate) struct Execution<'a> {
     pub session: Session,
     /// The command may wait for a key.
     pub may_block: bool,
-    /// The slot and place of the first key, if they are computed already.
+    /// The slot and hash of the first key, if they are computed already.
     pub key: Option<KeyHint>,
     /// Limit on the reply's size in bytes. An oversized reply is dropped, and the client must be disconnected.
     pub reply_max: usize,

@@ -195,19 +195,19 @@ pub(crate) struct KeyHint {
     /// Index of the key among the arguments.
     pub at: u32,
     pub slot: SlotId,
-    pub place: table::Place,
+    pub hash: table::TableHash,
 }
 
 impl KeyHint {
     #[inline]
     pub(crate) fn key(self, args: Args<'_>) -> Key<'_> {
-        Key { bytes: args.at(self.at as usize), slot: self.slot, place: self.place }
+        Key { bytes: args.at(self.at as usize), slot: self.slot, hash: self.hash }
     }
 
     /// The key with an empty name, which is enough for prefetching.
     #[inline]
     pub(crate) fn without_name(self) -> Key<'static> {
-        Key { bytes: &[], slot: self.slot, place: self.place }
+        Key { bytes: &[], slot: self.slot, hash: self.hash }
     }
 }
 
@@ -223,7 +223,7 @@ pub(crate) fn only_key(command: &Registered, args: Args<'_>, hasher: &KeyHasher)
         _ => return None,
     };
     let key = hasher.key(args.get(at)?);
-    Some(KeyHint { at: at as u32, slot: key.slot, place: key.place })
+    Some(KeyHint { at: at as u32, slot: key.slot, hash: key.hash })
 }
 /// Whether a node command neither depends on its client's earlier commands nor affects them, nor the node: PING, SELECT, MULTI.
 #[inline]

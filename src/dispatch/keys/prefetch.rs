@@ -22,14 +22,14 @@ pub(crate) fn entries<'a>(keys: impl Iterator<Item = (&'a Db, Key<'a>)> + Clone)
 /// The fields and members of large values that commands name. Call it after [`entries`].
 #[inline]
 pub(crate) fn members<'a>(commands: impl Iterator<Item = (&'a Db, &'a Registered, Args<'a>, KeyHint)>) {
-    let mut places = SmallVec::<_, 64>::new();
+    let mut members = SmallVec::<_, 64>::new();
     for (db, command, args, key) in commands {
         let key = key.key(args);
-        if let Some(place) = args.get(command.spec.member_at).and_then(|member| db.prefetch_member(&key, member)) {
-            places.push((db, key, place));
+        if let Some(hash) = args.get(command.spec.member_at).and_then(|member| db.prefetch_member(&key, member)) {
+            members.push((db, key, hash));
         }
     }
-    for (db, key, place) in &places {
-        db.prefetch_member_block(key, *place);
+    for (db, key, hash) in &members {
+        db.prefetch_member_block(key, *hash);
     }
 }

@@ -59,7 +59,7 @@ impl Ticket {
 #[derive(Clone)]
 pub(crate) struct Locks<W> {
     hasher: KeyHasher,
-    /// Requests that have no place in the keys' queues yet, because a barrier is ahead of them.
+    /// Requests that are not in the keys' queues yet, because a barrier is ahead of them.
     backlog: VecDeque<(LockRequest, W)>,
     queues: HashMap<LockId, KeyQueue>,
     requests: Slab<Waiting<W>>,

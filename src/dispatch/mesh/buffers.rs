@@ -46,7 +46,7 @@ pub(crate) struct Arena {
     long_bytes: usize,
 }
 
-/// One command's place in an [`Arena`]. Without ranges, `base` is its position among the long commands.
+/// One command's location in an [`Arena`]. Without ranges, `base` is its position among the long commands.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Span {
     base: usize,

@@ -274,7 +274,7 @@ impl Mesh {
         self.events.pop_front()
     }
 
-    /// Reserves the place of a connection's reply that comes later.
+    /// Reserves the sequence number of a connection's reply that comes later.
     #[inline]
     pub(crate) fn reserve_reply(&mut self, index: ConnectionId, connection: &mut Connection) -> Origin {
         self.reserve_replies(index, connection, 1)
@@ -292,7 +292,7 @@ impl Mesh {
 
     #[inline]
     fn next_origin(&self, index: ConnectionId, connection: &Connection) -> Origin {
-        Origin { core: self.own, index, generation: connection.generation, place: connection.link.output.reorder.next_place() }
+        Origin { core: self.own, index, generation: connection.generation, seq: connection.link.output.reorder.next_seq() }
     }
 
     #[inline]

@@ -90,8 +90,8 @@ pub(crate) struct Caller {
     pub index: ConnectionId,
     pub generation: u32,
     pub session: Session,
-    /// The place of the reply, for a transaction in a group and for a script that was sent to its shard. `None`: the connection
-    /// waits for the reply.
+    /// The sequence number of the reply, for a transaction in a group and for a script that was sent to its shard. `None`: the
+    /// connection waits for the reply.
     pub origin: Option<Origin>,
 }
 
@@ -112,7 +112,7 @@ impl Caller {
         Caller { index: ConnectionId(u32::MAX), generation: u32::MAX, session, origin: Some(origin) }
     }
 
-    /// A client of this core whose reply has a place.
+    /// A client of this core whose reply has a sequence number.
     pub(crate) fn placed(origin: Origin, session: Session) -> Caller {
         Caller { index: origin.index, generation: origin.generation, session, origin: Some(origin) }
     }

@@ -1,7 +1,7 @@
 //! Replies on their way to the connections of one core.
 
 use super::buffers::{Reusable, allocated};
-use crate::core::reorder::ReplyPlace;
+use crate::core::reorder::ReplySeq;
 use crate::core::tracking::Invalidation;
 use crate::exchange::ConnectionId;
 use crate::observe::slowlog::SlowEntry;
@@ -17,14 +17,14 @@ pub(crate) struct Origin {
     pub core: ShardId,
     pub index: ConnectionId,
     pub generation: u32,
-    pub place: ReplyPlace,
+    pub seq: ReplySeq,
 }
 
 impl Origin {
-    /// That of the reply which comes so many places later.
+    /// The origin of the reply that comes `count` replies later on the same connection.
     #[inline]
-    pub(crate) fn later(self, places: u32) -> Origin {
-        Origin { place: self.place.wrapping_add(places), ..self }
+    pub(crate) fn later(self, count: u32) -> Origin {
+        Origin { seq: self.seq.wrapping_add(count), ..self }
     }
 }
 

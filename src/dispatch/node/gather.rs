@@ -124,7 +124,7 @@ impl Gatherings {
         let connection = &mut core.connections[query.index];
         if parent.is_none() && query.gather.needs == Needs::Subscribers {
             let origin = host.mesh.reserve_reply(query.index, connection);
-            connection.link.output.note_publish(origin.place);
+            connection.link.output.note_publish(origin.seq);
             caller = Caller::placed(origin, caller.session);
         } else if parent.is_none()
             && query.gather.may_overlap
@@ -132,7 +132,7 @@ impl Gatherings {
             && connection.link.output.reorder.len() < PIPELINED_SEARCHES_MAX
         {
             let origin = host.mesh.reserve_reply(query.index, connection);
-            connection.link.output.note_search(origin.place);
+            connection.link.output.note_search(origin.seq);
             caller = Caller::placed(origin, caller.session);
         } else if parent.is_none() {
             connection.stall = Stall::Pending;
@@ -229,7 +229,7 @@ impl Gatherings {
     pub(crate) fn peers_have_answered(&mut self, host: &mut Host, (index, generation): (u32, u32), reply: Option<Vec<u8>>) {
         let id = PendingId { core: host.core.view.id(), index, generation };
         if let (Some(reply), Some(Awaited::Results(gathering))) = (reply, self.all.get(id)) {
-            *gathering.results.last_mut().expect("there is a place for the answer") = Some(Box::new(reply));
+            *gathering.results.last_mut().expect("there is an entry for the answer") = Some(Box::new(reply));
         }
         self.count_answer(host, id);
     }

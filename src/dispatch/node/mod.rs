@@ -15,7 +15,7 @@ use crate::core::scripts::Scripts;
 use crate::core::slot_use::{SlotUse, request_bytes};
 use crate::dispatch::host::Host;
 use crate::dispatch::mesh::message::{Event, Job};
-use crate::dispatch::workspace::{Workplace, Workspace};
+use crate::dispatch::workspace::{Backing, Workspace};
 use crate::dispatch::{keys, publish};
 use crate::exchange::ConnectionId;
 use crate::exchange::durability::{Undurable, Until};
@@ -97,11 +97,11 @@ fn reveal(host: &mut Host, command: &Registered, space: &mut Workspace, until: &
         let events = space.take_events(host.core.store.shard_mut());
         publish::events(&mut host.core, &mut host.mesh, events, until.clone().unwrap_or_default());
     }
-    match &space.place {
+    match &space.backing {
         _ if !command.flags().has(Flags::SHOWS_KEYSPACE) => {}
-        Workplace::Own | Workplace::Scratch(_) => {}
-        Workplace::Taken(shard) => host.core.store.shard_leaves(shard),
-        Workplace::All(all) => {
+        Backing::Own | Backing::Scratch(_) => {}
+        Backing::Taken(shard) => host.core.store.shard_leaves(shard),
+        Backing::All(all) => {
             let facts: Vec<_> = all.shards.iter().map(|shard| KeyspaceFacts::of(shard)).collect();
             let job: Job = Arc::new(move |core| {
                 facts.get(core.view.id().index()).into_iter().for_each(|facts| core.store.remember_facts(facts.clone()));

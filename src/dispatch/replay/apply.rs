@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
 use crate::core::journal::Journal;
-use crate::core::reorder::ReplyPlace;
+use crate::core::reorder::ReplySeq;
 use crate::core::session::Session;
 use crate::core::view::CoreView;
 use crate::dispatch::clients;
@@ -69,7 +69,7 @@ pub(crate) struct Applier {
     /// What the connection has yet to get of that part.
     stretches: VecDeque<Stretch>,
     /// Parts consumed but not yet applied: the last reply that each waits for, and its end offset.
-    outstanding: VecDeque<(Option<ReplyPlace>, u64)>,
+    outstanding: VecDeque<(Option<ReplySeq>, u64)>,
     /// See [`Journal::marks_taken`].
     marks_posted: u64,
 }
@@ -112,7 +112,7 @@ impl Applier {
             let last = (!reorder.is_empty()).then(|| reorder.youngest());
             self.outstanding.push_back((last, end));
         }
-        let is_applied = |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| reorder.has_passed(last));
+        let is_applied = |(last, _): &(Option<ReplySeq>, u64)| last.is_none_or(|last| reorder.has_passed(last));
         let applied = self.outstanding.iter().take_while(|part| is_applied(part)).count();
         self.outstanding.drain(..applied).next_back().map(|(_, end)| (applied, end))
     }
@@ -185,7 +185,7 @@ impl Applier {
     pub(crate) fn outlook(&self, connections: &Connections, mesh: &Mesh) -> Outlook {
         let Some(connection) = self.client(connections).map(|index| &connections[index]) else { return Outlook::IDLE };
         let is_applied =
-            |(last, _): &(Option<ReplyPlace>, u64)| last.is_none_or(|last| connection.link.output.reorder.has_passed(last));
+            |(last, _): &(Option<ReplySeq>, u64)| last.is_none_or(|last| connection.link.output.reorder.has_passed(last));
         let may_go_on = self.current.is_some() && has_consumed(connection) && !mesh.is_full();
         Outlook::DUE_NOW.when(may_go_on || self.outstanding.front().is_some_and(is_applied))
     }

@@ -20,7 +20,7 @@ use crate::dispatch::host::execute::{Counted, Execution};
 use crate::dispatch::keys::{self, KeyHint, Target};
 use crate::dispatch::mesh::Mesh;
 use crate::dispatch::node::gather::Query;
-use crate::dispatch::workspace::{Workplace, Workspace};
+use crate::dispatch::workspace::{Backing, Workspace};
 use crate::dispatch::{node, publish};
 use crate::exchange::ConnectionId;
 use kvheap::Account;
@@ -372,7 +372,7 @@ fn keep_for_undo(
         let is_declared = || declared.contains(key);
         let shard_of = |key: &[u8]| host.core.view.hasher().shard_of(SlotId::of_key(key));
         let is_free = || !host.queue.locks().is_wanted(key) && !host.runs_late();
-        let is_here = match space.place {
+        let is_here = match space.backing {
             // Only the declared keys were routed with those of their blocked clients.
             _ if !is_declared()
                 && keys::with_linked(Target::One(rules.shard), command, args, host.core.view.hasher())
@@ -380,9 +380,9 @@ fn keep_for_undo(
             {
                 false
             }
-            Workplace::Scratch(_) => db == rules.caller.session.db && is_declared(),
+            Backing::Scratch(_) => db == rules.caller.session.db && is_declared(),
             _ if shard_of(key) != rules.shard => false,
-            Workplace::Own if !is_free() && !is_declared() => return Availability::NotNow,
+            Backing::Own if !is_free() && !is_declared() => return Availability::NotNow,
             _ => true,
         };
         if !is_here || !undo.keep(space.only_shard(host.core.store.shard_mut()), db as usize, (command.spec, args), used, now) {

@@ -43,7 +43,7 @@ use crate::dispatch::keys::KeyHint;
 use crate::dispatch::locks::Ticket;
 use crate::dispatch::mesh::pending::{Caller, PendingId};
 use crate::dispatch::node::gather::Query;
-use crate::dispatch::workspace::{Workplace, Workspace};
+use crate::dispatch::workspace::{Backing, Workspace};
 use crate::exchange::ConnectionId;
 use crate::observe::slowlog::SlowEntry;
 use declared::KeySet;
@@ -288,7 +288,7 @@ impl ScriptRunner {
             )
         })?);
         running.rules.is_in_exec = is_in_exec;
-        if let Workplace::Scratch(scratch) = &space.place {
+        if let Backing::Scratch(scratch) = &space.backing {
             running.tentative.stats = scratch.stats;
             running.savepoint = (space.log.as_ref().map(|log| log.len()).unwrap_or_default(), scratch.recorded_len());
         }
@@ -448,8 +448,8 @@ impl ScriptRunner {
         }
         if let Some(undo) = running.undo.take() {
             running.tentative.take_back(counters);
-            match &mut space.place {
-                Workplace::Scratch(scratch) => {
+            match &mut space.backing {
+                Backing::Scratch(scratch) => {
                     scratch.truncate_recording(running.savepoint.1);
                     space.log.iter_mut().for_each(|log| log.truncate(running.savepoint.0));
                 }
@@ -505,7 +505,7 @@ fn suspend(host: &mut Host, mut space: Workspace, running: Running, query: Optio
     if let (Some(undo), Some(shard)) = (&running.undo, host.core.store.shard_mut()) {
         undo.disown_changes(shard);
     }
-    space.place = Workplace::Taken(host.take_shard());
+    space.backing = Backing::Taken(host.take_shard());
     OnShard::Suspended(Box::new(Suspended { script: Box::new(running), space, ticket, query }))
 }
 

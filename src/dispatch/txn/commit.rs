@@ -36,7 +36,7 @@ pub(crate) struct Commit {
 /// The replies to the clients of a finished transaction.
 #[derive(Default)]
 pub(crate) struct Answered {
-    /// For the transactions of a group, whose replies have their places.
+    /// For the transactions of a group, whose replies have their sequence numbers.
     pub replies: Replies,
     /// For the caller of a lone transaction. `None`: it has disconnected, stays blocked, or its script starts again.
     pub last: Option<LastReply>,

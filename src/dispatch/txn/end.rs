@@ -19,7 +19,7 @@ use crate::dispatch::mesh::message::Event;
 use crate::dispatch::mesh::transfer::{LockSet, Release, Returned, Scope};
 use crate::dispatch::publish;
 use crate::dispatch::upkeep::snapshot;
-use crate::dispatch::workspace::{AllShards, Workplace, Workspace};
+use crate::dispatch::workspace::{AllShards, Backing, Workspace};
 use crate::exchange::ConnectionId;
 use crate::exchange::persistence::Saving;
 use kvshard::Flags;
@@ -30,7 +30,7 @@ use std::sync::atomic::Ordering;
 impl Transactions {
     /// Ends a run: returns everything that was granted, and answers the clients.
     pub(super) fn end(&mut self, host: &mut Host, mut run: Run, end: End) {
-        if matches!(run.space.place, Workplace::Taken(_)) {
+        if matches!(run.space.backing, Backing::Taken(_)) {
             return self.end_taken(host, run, end);
         }
         let caller = run.body.caller;
@@ -93,7 +93,7 @@ impl Transactions {
         mut space: Workspace,
         (locks, tickets): (LockSet, Vec<Ticket>),
     ) {
-        let Workplace::All(AllShards { shards, .. }) = &mut space.place else { unreachable!("such a task has all shards") };
+        let Backing::All(AllShards { shards, .. }) = &mut space.backing else { unreachable!("such a task has all shards") };
         let mut freeze = None;
         let mut answered = Answered::default();
         let core = &mut host.core;
@@ -140,7 +140,7 @@ impl Transactions {
 
     /// Ends a script that has taken this core's shard: returns the shard, then either answers the client or restarts the script.
     fn end_taken(&mut self, host: &mut Host, Run { body, out, space, tickets, .. }: Run, end: End) {
-        let Workplace::Taken(mut shard) = space.place else { return };
+        let Backing::Taken(mut shard) = space.backing else { return };
         if !matches!(end, End::RolledBack) {
             shard.effects.end();
         }
@@ -167,7 +167,7 @@ impl Transactions {
 /// shard may serve the client as soon as it has the waiter.
 fn block(view: &CoreView, mesh: &mut Mesh, Run { body, space, locks, .. }: &Run, wait: Wait) -> Arc<Waiter> {
     let (command, args) = body.commands().last().expect("a blocking command is its transaction's only one");
-    let Workplace::Scratch(scratch) = &space.place else { unreachable!("a blocking command locks only its keys") };
+    let Backing::Scratch(scratch) = &space.backing else { unreachable!("a blocking command locks only its keys") };
     let waiter = Arc::new(new_waiter(scratch, view.id(), body.caller.session, (command, args), wait));
     let shards = locks.iter().map(|(shard, _)| *shard).collect();
     mesh.emit(Event::Blocked { index: body.caller.index, command, wait, waiter: waiter.clone(), shards });

@@ -32,7 +32,7 @@ use crate::dispatch::mesh::transfer::LockSet;
 use crate::dispatch::node::gather::Query;
 use crate::dispatch::offload::{Completion, Offloaded, Offloads};
 use crate::dispatch::script::{InTransaction, Running, ScriptRunner};
-use crate::dispatch::workspace::{Workplace, Workspace};
+use crate::dispatch::workspace::{Backing, Workspace};
 use crate::dispatch::{keys, node, publish};
 use kvshard::Effects;
 use kvshard::effects::Hidden;
@@ -164,7 +164,7 @@ impl Run {
             let now = host.core.view.time.last_stamp();
             let caller = self.body.caller;
             host.slice.transaction.note(now - std::mem::replace(&mut began, now), 1);
-            group.replies.push(caller.origin.expect("a transaction in a group has a place"), &mut self.out);
+            group.replies.push(caller.origin.expect("a transaction in a group has an origin"), &mut self.out);
             let may_continue = now <= turn_ends || group.kind == GroupKind::Keys;
             let Some(next) = may_continue.then(|| group.queue.pop_front()).flatten() else { return step };
             if next.caller.session.client != caller.session.client {
@@ -278,7 +278,7 @@ impl Run {
             self.read_ahead.pop_front();
             return true;
         }
-        // The first place is the next command's own.
+        // The first entry is the next command's own.
         self.read_ahead.resize_with(self.read_ahead.len().max(1), Fetches::default);
         for wanted in commands.take(READ_AHEAD_COMMANDS).skip(self.read_ahead.len() - 1) {
             if !core.store.reads.has_room() {
@@ -457,7 +457,7 @@ impl Run {
         if !keys::has_long_value(command.spec, args.args()) || view.is_loading() || !self.space.is_scratch() {
             return false;
         }
-        let Workplace::Scratch(mut scratch) = std::mem::take(&mut self.space.place) else { unreachable!("checked") };
+        let Backing::Scratch(mut scratch) = std::mem::take(&mut self.space.backing) else { unreachable!("checked") };
         let name_and_key = args.args().slice(0, 2).to_buf();
         let args = std::mem::replace(args, name_and_key);
         let now = *self.space.now.get_or_insert(view.now());
@@ -471,7 +471,7 @@ impl Run {
 
     fn complete_offloaded(&mut self, host: &mut Host, Offloaded { mut scratch, args, reply, outcome }: Offloaded) {
         self.space.log.iter_mut().for_each(|log| log.append(&mut scratch.effects));
-        self.space.place = Workplace::Scratch(scratch);
+        self.space.backing = Backing::Scratch(scratch);
         let command = self.body.commands[self.next - 1].0;
         let session = self.body.caller.session;
         let counted = Counted::Call;

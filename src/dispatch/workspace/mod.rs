@@ -27,7 +27,7 @@ pub(crate) use scratch::SpareShards;
 
 #[derive(Default)]
 pub(crate) struct Workspace {
-    pub place: Workplace,
+    pub backing: Backing,
     /// The effects so far. `None`: none are kept, or they stay in this core's own shard.
     pub log: Option<Effects>,
     /// The rank at which the transaction has asked for its locks.
@@ -49,7 +49,7 @@ pub(crate) struct Workspace {
 
 /// The shards of a workspace.
 #[derive(Default)]
-pub(crate) enum Workplace {
+pub(crate) enum Backing {
     /// This core's own shard.
     #[default]
     Own,
@@ -72,21 +72,21 @@ impl Workspace {
     pub(crate) fn open(view: &CoreView, store: &Store, spare: &mut SpareShards, grants: Vec<Grant>) -> Workspace {
         let rank = grants[0].rank;
         let log = view.keeps_effects().then(Effects::default);
-        let mut place = match grants[0].granted {
-            Granted::Shard(_) => Workplace::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new() }),
-            Granted::Entries { .. } => Workplace::Scratch(spare.open(view, store)),
+        let mut backing = match grants[0].granted {
+            Granted::Shard(_) => Backing::All(AllShards { shards: Vec::with_capacity(grants.len()), filled: Vec::new() }),
+            Granted::Entries { .. } => Backing::Scratch(spare.open(view, store)),
         };
         for grant in grants {
-            match (grant.granted, &mut place) {
-                (Granted::Shard(shard), Workplace::All(all)) => all.shards.push(shard),
-                (Granted::Entries { entries, waiters }, Workplace::Scratch(scratch)) => {
+            match (grant.granted, &mut backing) {
+                (Granted::Shard(shard), Backing::All(all)) => all.shards.push(shard),
+                (Granted::Entries { entries, waiters }, Backing::Scratch(scratch)) => {
                     entries.install(scratch, &[]);
                     waiters.into_iter().for_each(|waiters| scratch.waiters.add_granted(waiters));
                 }
                 _ => unreachable!("all shards or none are granted whole"),
             }
         }
-        Workspace { place, log, rank, undurable: view.undurable_transaction(), ..Workspace::default() }
+        Workspace { backing, log, rank, undurable: view.undurable_transaction(), ..Workspace::default() }
     }
 
     /// What goes back to each shard of `locks`. `freeze`: see [`Returned::Shard`].
@@ -97,10 +97,10 @@ impl Workspace {
         locks: &LockSet,
         freeze: Option<u32>,
     ) -> Vec<Returned> {
-        match std::mem::take(&mut self.place) {
-            Workplace::Scratch(scratch) => spare.close(store, scratch, locks).into_iter().map(Returned::Entries).collect(),
-            Workplace::All(all) => all.shards.into_iter().map(|shard| Returned::Shard { shard, freeze }).collect(),
-            Workplace::Own | Workplace::Taken(_) => unreachable!("the workspace was opened with grants"),
+        match std::mem::take(&mut self.backing) {
+            Backing::Scratch(scratch) => spare.close(store, scratch, locks).into_iter().map(Returned::Entries).collect(),
+            Backing::All(all) => all.shards.into_iter().map(|shard| Returned::Shard { shard, freeze }).collect(),
+            Backing::Own | Backing::Taken(_) => unreachable!("the workspace was opened with grants"),
         }
     }
 
@@ -129,10 +129,10 @@ impl Workspace {
 
     /// Like [`Workspace::shard_of`], to look.
     pub(crate) fn shard_with<'a>(&'a self, own: Option<&'a Shard>, key: &[u8]) -> &'a Shard {
-        match &self.place {
-            Workplace::Own => own.expect("local commands run with the shard in place"),
-            Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
-            Workplace::All(AllShards { shards, .. }) => &shards[shards[0].hasher.shard_of(SlotId::of_key(key))],
+        match &self.backing {
+            Backing::Own => own.expect("local commands run with the shard in place"),
+            Backing::Taken(shard) | Backing::Scratch(shard) => shard,
+            Backing::All(AllShards { shards, .. }) => &shards[shards[0].hasher.shard_of(SlotId::of_key(key))],
         }
     }
 
@@ -145,19 +145,19 @@ impl Workspace {
         run: &Execution<'_>,
         out: &mut Vec<u8>,
     ) -> Outcome {
-        let Workspace { place, log, events, now, .. } = self;
-        run.run(*now.get_or_insert(view.now()), counters, out, |request, out| match place {
-            Workplace::Own => {
+        let Workspace { backing, log, events, now, .. } = self;
+        run.run(*now.get_or_insert(view.now()), counters, out, |request, out| match backing {
+            Backing::Own => {
                 let shard = store.shard_mut().expect("local commands run with the shard in place");
                 on_one(view.id(), shard, run.command, request, out)
             }
-            Workplace::Taken(shard) => on_one(view.id(), shard, run.command, request, out),
-            Workplace::Scratch(scratch) => {
+            Backing::Taken(shard) => on_one(view.id(), shard, run.command, request, out),
+            Backing::Scratch(scratch) => {
                 let outcome = scratch.execute(request, out);
                 log.iter_mut().for_each(|log| log.append(&mut scratch.effects));
                 outcome
             }
-            Workplace::All(AllShards { shards, filled, .. }) => {
+            Backing::All(AllShards { shards, filled, .. }) => {
                 let (outcome, used) = whole::run_on_all(shards, store.scratch_mut(), run.command, request, log, out);
                 events.append(&mut store.scratch_mut().take_events());
                 for shard in &mut shards[used] {
@@ -184,7 +184,7 @@ impl Workspace {
         let hides = hidden != Hidden::default() && run.command.flags().has(Flags::WRITE);
         if hides {
             self.hide_effects(store, hidden);
-        } else if let (Workplace::Own, Some(shard), Some(now)) = (&self.place, store.shard_mut(), self.now) {
+        } else if let (Backing::Own, Some(shard), Some(now)) = (&self.backing, store.shard_mut(), self.now) {
             // The way of nearly all commands of scripts.
             return run.run_on(view.id(), shard, now, counters, out);
         }
@@ -196,25 +196,25 @@ impl Workspace {
     }
 
     pub(crate) fn hide_effects(&mut self, store: &mut Store, hidden: Hidden) {
-        match self.place {
-            Workplace::Own | Workplace::Taken(_) => self.only_shard(store.shard_mut()).effects.hidden = hidden,
-            Workplace::Scratch(_) | Workplace::All(_) => self.log.iter_mut().for_each(|log| log.hidden = hidden),
+        match self.backing {
+            Backing::Own | Backing::Taken(_) => self.only_shard(store.shard_mut()).effects.hidden = hidden,
+            Backing::Scratch(_) | Backing::All(_) => self.log.iter_mut().for_each(|log| log.hidden = hidden),
         }
     }
 
     /// What a node command gets: the whole shards that are away from their cores, and the effects unless these are in a shard.
     pub(crate) fn for_node_command(&mut self) -> (&mut [Box<Shard>], Option<&mut Effects>) {
-        match &mut self.place {
-            Workplace::Own => (&mut [], None),
-            Workplace::Taken(shard) => (std::slice::from_mut(shard), None),
-            Workplace::Scratch(_) => (&mut [], self.log.as_mut()),
-            Workplace::All(all) => (&mut all.shards, self.log.as_mut()),
+        match &mut self.backing {
+            Backing::Own => (&mut [], None),
+            Backing::Taken(shard) => (std::slice::from_mut(shard), None),
+            Backing::Scratch(_) => (&mut [], self.log.as_mut()),
+            Backing::All(all) => (&mut all.shards, self.log.as_mut()),
         }
     }
 
     /// Takes the effects and events that a node command has left in the shards.
     pub(crate) fn collect_from_shards(&mut self) {
-        let Workplace::All(all) = &mut self.place else { return };
+        let Backing::All(all) = &mut self.backing else { return };
         for (id, shard) in ShardId::all(all.shards.len()).zip(&mut all.shards) {
             self.log.iter_mut().for_each(|log| whole::take_from_shard(log, id, shard));
             self.events.append(&mut shard.take_events());
@@ -224,10 +224,10 @@ impl Workspace {
     /// Gives the shards the core's settings, which CONFIG SET may have changed amid a transaction. The role and the pause stay as
     /// they were when the transaction was admitted.
     pub(crate) fn follow_settings(&mut self, newest: &Settings) {
-        let shards = match &mut self.place {
-            Workplace::Own => return,
-            Workplace::Taken(shard) | Workplace::Scratch(shard) => std::slice::from_mut(shard),
-            Workplace::All(all) => &mut all.shards,
+        let shards = match &mut self.backing {
+            Backing::Own => return,
+            Backing::Taken(shard) | Backing::Scratch(shard) => std::slice::from_mut(shard),
+            Backing::All(all) => &mut all.shards,
         };
         for shard in shards {
             let Settings { active_expire, replica, keeps_expired, .. } = shard.settings;
@@ -237,10 +237,10 @@ impl Workspace {
 
     /// The shard in which a key is. `own`: that of this core.
     pub(crate) fn shard_of<'a>(&'a mut self, own: Option<&'a mut Shard>, key: &[u8]) -> &'a mut Shard {
-        match &mut self.place {
-            Workplace::Own => own.expect("local commands run with the shard in place"),
-            Workplace::Taken(shard) | Workplace::Scratch(shard) => shard,
-            Workplace::All(AllShards { shards, .. }) => {
+        match &mut self.backing {
+            Backing::Own => own.expect("local commands run with the shard in place"),
+            Backing::Taken(shard) | Backing::Scratch(shard) => shard,
+            Backing::All(AllShards { shards, .. }) => {
                 let owner = shards[0].hasher.shard_of(SlotId::of_key(key));
                 &mut shards[owner]
             }
@@ -254,10 +254,10 @@ impl Workspace {
     }
 
     pub(crate) fn has_all_shards(&self) -> bool {
-        matches!(self.place, Workplace::All(_))
+        matches!(self.backing, Backing::All(_))
     }
 
     pub(crate) fn is_scratch(&self) -> bool {
-        matches!(self.place, Workplace::Scratch(_))
+        matches!(self.backing, Backing::Scratch(_))
     }
 }

@@ -21,7 +21,7 @@ impl SpareShards {
         let mut scratch = self.0.pop().unwrap_or_else(|| store.new_scratch(view));
         scratch.hasher.set_merged(view.hasher().is_merged());
         begin(&mut scratch, view.settings(), view.node().clients.tracking.any(), view.keeps_effects());
-        // This core may not have noticed yet a role change that was made while all shards were in one place.
+        // This core may not have noticed yet a role change that was made while all shards were on one core.
         scratch.settings.replica = view.role(view.config());
         scratch
     }

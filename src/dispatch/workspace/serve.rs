@@ -1,7 +1,7 @@
 //! Serves the blocked clients whose keys a transaction has filled, before any key is released. So a client that is blocked on keys
 //! of several shards is served as if they were on one.
 
-use super::{AllShards, Workplace, Workspace, scratch};
+use super::{AllShards, Backing, Workspace, scratch};
 use crate::core::Core;
 use crate::dispatch::host::answer_of;
 use crate::dispatch::mesh::message::Answer;
@@ -19,10 +19,10 @@ impl Workspace {
     /// Serves the clients, and returns their answers with their cores. These follow the transaction's own reply.
     pub(crate) fn serve_blocked(&mut self, core: &mut Core, locks: &LockSet) -> Vec<(ShardId, Answer)> {
         let Core { view, store, counters, profiler, .. } = core;
-        let is_ready = match &self.place {
-            Workplace::Scratch(scratch) => scratch.waiters.has_ready(),
-            Workplace::All(all) => !all.filled.is_empty(),
-            Workplace::Own | Workplace::Taken(_) => false,
+        let is_ready = match &self.backing {
+            Backing::Scratch(scratch) => scratch.waiters.has_ready(),
+            Backing::All(all) => !all.filled.is_empty(),
+            Backing::Own | Backing::Taken(_) => false,
         };
         if !is_ready {
             return Vec::new();
@@ -41,9 +41,9 @@ impl Workspace {
                 self.events.append(&mut scratch.take_events());
             }
         };
-        match &mut self.place {
-            Workplace::Scratch(scratch) => serve(scratch, locks),
-            Workplace::All(AllShards { shards, filled, .. }) => {
+        match &mut self.backing {
+            Backing::Scratch(scratch) => serve(scratch, locks),
+            Backing::All(AllShards { shards, filled, .. }) => {
                 let scratch = store.scratch_mut();
                 let gathered = gather_waiters(shards, scratch, filled);
                 scratch::begin_among(shards, scratch, keeps_effects);
@@ -58,7 +58,7 @@ impl Workspace {
                     shards[scratch.hasher.shard_of(SlotId::of_key(&key.1))].waiters.put_ready(key);
                 }
             }
-            Workplace::Own | Workplace::Taken(_) => {}
+            Backing::Own | Backing::Taken(_) => {}
         }
         // The other clients are reported by their shards, once these have their keys back.
         served.retain(|one| matches!(one, Served::Done { .. }));

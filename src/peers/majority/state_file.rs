@@ -101,7 +101,7 @@ impl<T: Transport> Peers<T> {
 
     /// To be called last, when the cores have ended. The next start checks that the data files are complete.
     pub(crate) fn close(&mut self) {
-        let end = if self.machine.endpoint().is_replica() { self.machine.place_of_shards() } else { self.machine.written() };
+        let end = if self.machine.endpoint().is_replica() { self.machine.offset_of_shards() } else { self.machine.written() };
         if let Some(write) = self.majority.consensus.close(end) {
             self.store(write);
         }

@@ -242,7 +242,7 @@ impl Bus {
         if node.ping_sent_ms == 0 {
             node.ping_sent_ms = now;
         }
-        let to = Address { host: node.place.ip.clone(), port: node.place.bus_port };
+        let to = Address { host: node.address.ip.clone(), port: node.address.bus_port };
         out.push(Output::Connection(Action::Connect { connection, to }));
     }
 

@@ -6,7 +6,7 @@ use crate::output::{Outbox, Output};
 use crate::packet::{Body, Extensions, Gossip, Head, Kind, Packet};
 use crate::slots::SlotSet;
 use crate::topology::{NodeKey, Topology};
-use crate::view::{View, own_place};
+use crate::view::{View, own_address};
 use kvmachine::Action;
 use kvshard::keyspace::ClientId;
 
@@ -52,7 +52,7 @@ impl Bus {
             offset: view.announced_offset(),
             slots: with_slots.slots.clone(),
             primary: own.primary.map(|primary| view.topology.get(primary).id),
-            place: own_place(view.config()),
+            address: own_address(view.config()),
             flags: own.flags,
             is_up: view.is_up(),
             // A replica waits for this flag. It must not inherit slots that a migration's target may already serve.
@@ -190,7 +190,7 @@ fn about(topology: &Topology, node: &Node) -> Gossip {
         node: node.id,
         ping_sent_s: seconds(node.ping_sent_ms),
         pong_received_s: seconds(node.pong_received_ms),
-        place: node.place.clone(),
+        address: node.address.clone(),
         flags: node.flags,
     }
 }

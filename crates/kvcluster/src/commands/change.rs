@@ -35,13 +35,13 @@ impl Cluster {
         self.view.set_time(now);
         // A node does not know its IP until another node connects to it. Clients need the IP to reach the core ports, so use the
         // one the client sees.
-        let is_unknown = self.view.topology.own().place.ip.is_empty() && self.view.topology.own().core_ports.is_some();
+        let is_unknown = self.view.topology.own().address.ip.is_empty() && self.view.topology.own().core_ports.is_some();
         if is_unknown {
-            question.known.own_ip.clone_into(&mut self.view.topology.own_mut().place.ip);
+            question.known.own_ip.clone_into(&mut self.view.topology.own_mut().address.ip);
         }
         let answer = request(self, question, r);
         if is_unknown {
-            self.view.topology.own_mut().place.ip.clear();
+            self.view.topology.own_mut().address.ip.clear();
         }
         self.settle();
         answer
@@ -72,10 +72,10 @@ impl Cluster {
             let address = [args.at(2), b":", args.at(3)].concat();
             return Err(Error::repeating("ERR Invalid node address specified: ", &address, ""));
         };
-        let place = NodeAddress { ip: ip.to_string(), port, bus_port, second_port: 0 };
+        let address = NodeAddress { ip: ip.to_string(), port, bus_port, second_port: 0 };
         // A handshake with this address may already be in progress.
-        if !self.view.topology.iter().any(|(_, node)| node.is_in_handshake() && node.place == place) {
-            gossip::begin_handshake(&mut self.view, &mut self.out, place, Flags::HANDSHAKE.with(Flags::MEET));
+        if !self.view.topology.iter().any(|(_, node)| node.is_in_handshake() && node.address == address) {
+            gossip::begin_handshake(&mut self.view, &mut self.out, address, Flags::HANDSHAKE.with(Flags::MEET));
         }
         r.ok();
         Ok(())

@@ -27,7 +27,7 @@ pub(crate) fn forget_as_told(view: &mut View, bus: &mut Bus, failover: &mut Fail
 pub(crate) fn learn_own_ip(view: &mut View, bus: &Bus, out: &mut Outbox, connection: ClientId, kind: Kind) {
     let Some(link) = bus.link(connection).filter(|_| view.config().cluster_announce_ip.is_empty()) else { return };
     let ip = link.own_ip.clone();
-    let own = &mut view.topology.own_mut().place.ip;
+    let own = &mut view.topology.own_mut().address.ip;
     if (kind == Kind::Meet || own.is_empty()) && !ip.is_empty() && *own != ip {
         own.clone_from(&ip);
         out.log(Level::Warning, format!("IP address for this node updated to {ip}"));
@@ -38,36 +38,36 @@ pub(crate) fn learn_own_ip(view: &mut View, bus: &Bus, out: &mut Outbox, connect
 /// Handles MEET from an unknown node: starts a handshake to learn its id over an outbound link.
 pub(crate) fn greet(view: &mut View, bus: &Bus, out: &mut Outbox, connection: ClientId, head: &Head) {
     let Some(link) = bus.link(connection) else { return };
-    let place = seen_place(head, &link.peer_ip);
-    begin_handshake(view, out, place, Flags::HANDSHAKE);
+    let address = seen_address(head, &link.peer_ip);
+    begin_handshake(view, out, address, Flags::HANDSHAKE);
 }
 
 /// Adds a node under a temporary random id until its real id is known.
-pub(crate) fn begin_handshake(view: &mut View, out: &mut Outbox, place: NodeAddress, flags: Flags) {
+pub(crate) fn begin_handshake(view: &mut View, out: &mut Outbox, address: NodeAddress, flags: Flags) {
     let id = view.new_id();
-    let node = Node { place, ..Node::new(view.now(), id, flags) };
+    let node = Node { address, ..Node::new(view.now(), id, flags) };
     view.topology.add(node);
     view.changed(out);
 }
 
 /// Updates a node's address if a packet that it sent on an inbound link shows a different one.
-pub(crate) fn update_place(view: &mut View, bus: &mut Bus, out: &mut Outbox, key: NodeKey, connection: ClientId, head: &Head) {
+pub(crate) fn update_address(view: &mut View, bus: &mut Bus, out: &mut Outbox, key: NodeKey, connection: ClientId, head: &Head) {
     let Some(link) = bus.link(connection) else { return };
-    let place = seen_place(head, &link.peer_ip);
+    let address = seen_address(head, &link.peer_ip);
     let node = view.topology.get(key);
-    if node.link == Some(connection) || node.place == place {
+    if node.link == Some(connection) || node.address == address {
         return;
     }
-    let text = format!("Address updated for node {}, now {}:{}", node.label(), place.ip, place.port);
+    let text = format!("Address updated for node {}, now {}:{}", node.label(), address.ip, address.port);
     out.log(Level::Warning, text);
-    set_place(view, bus, out, key, place);
+    set_address(view, bus, out, key, address);
 }
 
 /// Gives a node another address, also for the replication link if it is this node's primary.
-fn set_place(view: &mut View, bus: &mut Bus, out: &mut Outbox, key: NodeKey, place: NodeAddress) {
+fn set_address(view: &mut View, bus: &mut Bus, out: &mut Outbox, key: NodeKey, address: NodeAddress) {
     view.topology.get(key).link.into_iter().for_each(|link| bus.drop_link(view, out, link));
     let node = view.topology.get_mut(key);
-    node.place = place;
+    node.address = address;
     node.flags.set(Flags::NO_ADDRESS, false);
     if view.topology.own().primary == Some(key) {
         out.push(Output::Follow(Some(view.address_of(key, view.config().tls_replication))));
@@ -90,19 +90,19 @@ pub(crate) fn take_gossip(view: &mut View, bus: &mut Bus, out: &mut Outbox, send
         node.pong_received_ms = node.pong_received_ms.max(pong_ms);
     }
     // The node fails at the address recorded here, but the sender reaches it at another one.
-    let is_elsewhere = node.flags.any(Flags::SUSPECTED.with(Flags::FAILED)) && node.place != entry.place;
+    let is_elsewhere = node.flags.any(Flags::SUSPECTED.with(Flags::FAILED)) && node.address != entry.address;
     if is_elsewhere && !says_failing && !entry.flags.any(Flags::NO_ADDRESS) {
-        set_place(view, bus, out, key, entry.place.clone());
+        set_address(view, bus, out, key, entry.address.clone());
     }
 }
 
 /// Adds a previously unknown node from a gossip entry.
 fn hear_of(view: &mut View, out: &mut Outbox, entry: &Gossip) {
-    if entry.flags.any(Flags::NO_ADDRESS.with(Flags::HANDSHAKE)) || entry.place.ip.is_empty() || view.is_banned(entry.node) {
+    if entry.flags.any(Flags::NO_ADDRESS.with(Flags::HANDSHAKE)) || entry.address.ip.is_empty() || view.is_banned(entry.node) {
         return;
     }
     let flags = entry.flags.only(Flags::OF_OTHERS);
-    view.topology.add(Node { place: entry.place.clone(), ..Node::new(view.now(), entry.node, flags) });
+    view.topology.add(Node { address: entry.address.clone(), ..Node::new(view.now(), entry.node, flags) });
     view.changed(out);
 }
 
@@ -130,10 +130,10 @@ pub(crate) fn forget(view: &mut View, bus: &mut Bus, failover: &mut Failover, ou
 }
 
 /// The sender's address: the IP that it announces, or else the IP from which it connected.
-fn seen_place(head: &Head, peer_ip: &str) -> NodeAddress {
-    let mut place = head.place.clone();
-    if place.ip.is_empty() {
-        peer_ip.clone_into(&mut place.ip);
+fn seen_address(head: &Head, peer_ip: &str) -> NodeAddress {
+    let mut address = head.address.clone();
+    if address.ip.is_empty() {
+        peer_ip.clone_into(&mut address.ip);
     }
-    place
+    address
 }

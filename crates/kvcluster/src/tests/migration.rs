@@ -263,7 +263,7 @@ fn a_source_does_not_call_a_target_that_has_lost_its_address() {
             let topology = &mut world.members[0].machine.as_mut().expect("it runs").view.topology;
             let node = topology.get_mut(topology.find(target).expect("a known node"));
             node.flags.set(Flags::NO_ADDRESS, true);
-            node.place = NodeAddress::default();
+            node.address = NodeAddress::default();
         };
         if has_sent_end {
             hold_back_end(&mut world);

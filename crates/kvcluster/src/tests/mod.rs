@@ -21,7 +21,7 @@ fn a_replica_follows_its_primary_to_an_address_that_only_gossip_tells() {
     world.cut.extend([(primary, replica), (replica, primary)]);
     let member = &mut world.members[replica];
     let topology = &mut member.machine.as_mut().unwrap().view.topology;
-    topology.get_mut(topology.own().primary.unwrap()).place.port += 1;
+    topology.get_mut(topology.own().primary.unwrap()).address.port += 1;
     member.follows = None;
     world.run_until(10 * TIMEOUT_MS, |world| world.members[replica].follows == Some(primary));
 }

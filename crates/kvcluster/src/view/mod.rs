@@ -164,20 +164,20 @@ impl View {
 
     pub(crate) fn configure(&mut self, out: &mut Outbox, config: Arc<Config>) {
         let own = self.topology.own_mut();
-        let place = own_place(&config);
-        let ip = if place.ip.is_empty() && self.config.cluster_announce_ip.is_empty() {
-            own.place.ip.clone()
+        let address = own_address(&config);
+        let ip = if address.ip.is_empty() && self.config.cluster_announce_ip.is_empty() {
+            own.address.ip.clone()
         } else {
-            place.ip.clone()
+            address.ip.clone()
         };
-        let place = NodeAddress { ip, ..place };
+        let address = NodeAddress { ip, ..address };
         let hostname = String::from_utf8_lossy(&config.cluster_announce_hostname).into_owned();
         own.human_name = String::from_utf8_lossy(&config.cluster_announce_human_nodename).into_owned();
         own.for_clients = ClientAddress::configured(&config);
         let flags = own.flags;
         own.flags.set(Flags::NO_FAILOVER, config.cluster_replica_no_failover == NoFailover::Yes);
-        let is_same = own.place == place && own.hostname == hostname && own.flags == flags;
-        own.place = place;
+        let is_same = own.address == address && own.hostname == hostname && own.flags == flags;
+        own.address = address;
         own.hostname = hostname;
         self.config = config;
         if !is_same {
@@ -198,8 +198,8 @@ impl View {
     }
 
     pub(crate) fn address_of(&self, key: NodeKey, has_tls: bool) -> Address {
-        let place = &self.topology.get(key).place;
-        Address { host: place.ip.clone(), port: place.port_with(has_tls, &self.config) }
+        let address = &self.topology.get(key).address;
+        Address { host: address.ip.clone(), port: address.port_with(has_tls, &self.config) }
     }
 
     /// Marks nodes.conf, the slot map and the cluster state as out of date.
@@ -269,7 +269,7 @@ fn random_id(random: &mut Random) -> NodeId {
 
 /// The address that this node announces. The IP is empty unless `cluster-announce-ip` is set: other nodes take it from the
 /// connection.
-pub(crate) fn own_place(config: &Config) -> NodeAddress {
+pub(crate) fn own_address(config: &Config) -> NodeAddress {
     let first = |ports: [u16; 2]| ports.into_iter().find(|port| *port != 0).unwrap_or_default();
     let plain = first([config.cluster_announce_port, config.port]);
     let tls = first([config.cluster_announce_tls_port, config.tls_port]);

@@ -73,7 +73,7 @@ impl Rounds {
 impl Queue {
     async fn send(self, side: &mut Side<'_>, database: u32) -> Result<(), Trouble> {
         let replies = side.ask(database, &self.commands).await?;
-        self.replies.iter().zip(replies).for_each(|(place, reply)| place.set(Some(reply)));
+        self.replies.iter().zip(replies).for_each(|(cell, reply)| cell.set(Some(reply)));
         Ok(())
     }
 }

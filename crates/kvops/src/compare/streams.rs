@@ -41,9 +41,9 @@ impl Look<'_> {
             let [[_, consumer_a, _, count_a, ..], [_, consumer_b, _, count_b, ..]] = entries else {
                 return Err(malformed("XPENDING"));
             };
-            let place = |what| format!("the {what} of pending entry {}{of_group}", printable(id));
-            same(&place("consumer"), [consumer_a, consumer_b])?;
-            same(&place("delivery count"), [count_a, count_b])
+            let location = |what| format!("the {what} of pending entry {}{of_group}", printable(id));
+            same(&location("consumer"), [consumer_a, consumer_b])?;
+            same(&location("delivery count"), [count_a, count_b])
         })
         .await
     }

@@ -36,12 +36,12 @@ pub(crate) async fn compare(sides: &mut [Side<'_>; 2], report: &mut Report) -> R
     let pairs = of_b.iter().map(|b| (first_a, b)).chain(of_a[1..].iter().map(|a| (a, first_b)));
     let mut listed = BTreeSet::new();
     for ((at_a, a), (at_b, b)) in pairs {
-        let place = if of_a.len() + of_b.len() > 2 { format!(" (nodes {at_a} and {at_b})") } else { String::new() };
+        let location = if of_a.len() + of_b.len() > 2 { format!(" (nodes {at_a} and {at_b})") } else { String::new() };
         for name in a.by_name.keys().chain(b.by_name.keys()) {
             if let Some(text) = difference(name, a, b)
                 && listed.insert(name)
             {
-                report.list_definition("user", name, &(text + &place))?;
+                report.list_definition("user", name, &(text + &location))?;
             }
         }
     }

@@ -1,7 +1,7 @@
 //! One look at one key: its type, value and expiry on both sides, up to the first difference.
 //!
-//! Values are read in slices. A finding names places (a member, a field, an index), but never quotes a string or a field's value.
-//! While a key does not change, each look at it has the same finding: that is how `walk` tells a difference from a change.
+//! Values are read in slices. A finding names locations (a member, a field, an index), but never quotes a string or a field's
+//! value. While a key does not change, each look at it has the same finding: that is how `walk` tells a difference from a change.
 
 use super::Trouble;
 use super::digest::hash;
@@ -31,7 +31,7 @@ const OF_CHANGED_KEYS: [&str; 4] = ["WRONGTYPE", "NOGROUP", "ERR no such key", "
 pub(crate) enum Finding {
     Difference {
         text: String,
-        /// A hash of the place of the difference, and of what both sides have there.
+        /// A hash of the location of the difference, and of what both sides have there.
         fingerprint: u64,
     },
     /// Both sides have it with a type that cannot be read.
@@ -201,14 +201,14 @@ impl<'a> Look<'a> {
     }
 
     /// The replies are milliseconds since 1970, -1 for no expiry, or -2 for what is gone.
-    pub(crate) fn same_expiry(&self, place: impl Fn() -> String, replies: [&Value; 2]) -> Found {
+    pub(crate) fn same_expiry(&self, location: impl Fn() -> String, replies: [&Value; 2]) -> Found {
         let [&Value::Integer(a), &Value::Integer(b)] = replies else { return Err(malformed("PEXPIRETIME")) };
         if a == b || (a >= 0 && b >= 0 && a.abs_diff(b) <= self.tolerance_ms.into()) {
             return Ok(());
         }
         let shown = |expiry: i64| if expiry < 0 { "none".to_owned() } else { expiry.to_string() };
         let apart = if a.min(b) < 0 { String::new() } else { format!(" ({} ms apart)", a.abs_diff(b)) };
-        Err(difference(format!("{} is {} in A, {} in B{apart}", place(), shown(a), shown(b)), place(), &[a, b]))
+        Err(difference(format!("{} is {} in A, {} in B{apart}", location(), shown(a), shown(b)), location(), &[a, b]))
     }
 
     pub(crate) fn command(&self, name: &'static str) -> Command {
@@ -264,15 +264,19 @@ impl Smallest {
     }
 }
 
-/// `contents` is what each side has at `place`.
-pub(crate) fn difference(text: String, place: impl Hash, contents: &[impl Hash; 2]) -> Finding {
-    Finding::Difference { text, fingerprint: hash((place, contents)) }
+/// `contents` is what each side has at `location`.
+pub(crate) fn difference(text: String, location: impl Hash, contents: &[impl Hash; 2]) -> Finding {
+    Finding::Difference { text, fingerprint: hash((location, contents)) }
 }
 
 /// For numbers and names, which may be shown.
-pub(crate) fn same(place: &str, [a, b]: [&Value; 2]) -> Found {
+pub(crate) fn same(location: &str, [a, b]: [&Value; 2]) -> Found {
     let shown = |value: &Value| if let Value::Integer(number) = value { number.to_string() } else { printable(value.bytes()) };
-    if a == b { Ok(()) } else { Err(difference(format!("{place} is {} in A, {} in B", shown(a), shown(b)), place, &[a, b])) }
+    if a == b {
+        Ok(())
+    } else {
+        Err(difference(format!("{location} is {} in A, {} in B", shown(a), shown(b)), location, &[a, b]))
+    }
 }
 
 fn same_length(replies: [Value; 2]) -> Found<usize> {

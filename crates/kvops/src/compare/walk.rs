@@ -5,7 +5,7 @@
 //! while the scan goes on, and is cleared as soon as both sides are the same once.
 //!
 //! If the finding varies, somebody writes the key. Each side is then watched by itself, because a finding cannot tell a busy replica
-//! from one that has stopped: the place of the first difference moves in both cases.
+//! from one that has stopped: the location of the first difference moves in both cases.
 
 use super::dumps::Extensions;
 use super::node::Command;

@@ -17,7 +17,7 @@ pub struct Config {
     pub cluster_node_id: Option<String>,
     /// The id that the primary has in the cluster. `None`: there is no cluster, and any server at the address is the primary.
     pub primary_node_id: Option<String>,
-    /// The node has data that a primary which has lost it must not replace (`replica-refuse-empty-master`).
+    /// The node keeps its data if the primary has restarted without any (`replica-refuse-empty-master`).
     pub keeps_data: bool,
     /// `replication-commit majority`.
     pub is_member: bool,
@@ -47,7 +47,7 @@ pub enum Input<'a> {
     /// REPLICAOF host port.
     ReplicaOf {
         primary: Address,
-        /// The place of the node's data: in its own history as a primary, or as its RDB file names it at the start.
+        /// The position of the node's data: in its own history as a primary, or as its RDB file names it at the start.
         position: Option<Position>,
     },
     /// REPLICAOF NO ONE. Not before the shards have executed every command that was fetched.
@@ -68,19 +68,19 @@ pub enum Input<'a> {
     LoadFailed(String),
     /// The shards have executed the stream up to this offset.
     Applied(Offset),
-    /// So many more commands of the stream have failed.
+    /// The number of further commands of the stream that have failed on the shards.
     Skipped(u64),
     /// The stream is on this node's disk up to this offset; `None`: there is no append-only file.
     OnDisk(Option<Offset>),
-    /// Only this source's data may be taken from now on.
+    /// From now on the link accepts data only from the source that this names.
     Restrict(Trust),
-    /// Tell the leader of the group.
+    /// Send this acknowledgement to the group's leader, unless the leader has it already.
     Vouch(Ack),
     /// Time has passed. To be given several times a second.
     Tick,
 }
 
-/// What the caller is to do, in this order.
+/// An action for the caller, which must carry out the outputs in their order.
 #[derive(Debug)]
 pub enum Output {
     Connect(Address),
@@ -114,7 +114,7 @@ pub enum Output {
 pub enum HistoryChange {
     /// The node's data is about to be replaced: no replica can continue from it.
     Drop,
-    /// The node has loaded the primary's data set, of this place.
+    /// The node has loaded the primary's data set, which has this id and offset.
     Adopt {
         id: ReplId,
         offset: Offset,

@@ -35,7 +35,8 @@ impl Link {
         matches!(self.state, State::Connect)
     }
 
-    /// The offset for whose sync the primary has asked.
+    /// The offset that the primary wants acknowledged once it is on this node's disk. `None`: no such request is open, or the
+    /// link is down.
     pub fn awaited_on_disk(&self) -> Option<Offset> {
         self.disk_ack_wanted.filter(|_| self.is_up())
     }
@@ -68,7 +69,8 @@ impl Link {
         now.saturating_sub(self.last_io_ms).max(0) / 1000
     }
 
-    /// The place in the primary's history up to which commands were fetched; `None`: the node has no data that could be continued from.
+    /// The position in the primary's history up to which commands were fetched; `None`: the node has no data that could be
+    /// continued from.
     pub fn position(&self) -> Option<Position> {
         self.position
     }
@@ -98,7 +100,8 @@ impl Link {
         (!self.is_up()).then(|| self.down_since_ms.map_or(-1, |since| now.saturating_sub(since).max(0) / 1000))
     }
 
-    /// Commands of the stream that have failed since the last full synchronization. A partial one does not bring them back.
+    /// Commands of the stream that have failed since the last full synchronization. A partial resynchronization does not reset
+    /// the count, because it does not send those commands again.
     pub fn skipped_writes(&self) -> u64 {
         self.skipped_writes
     }

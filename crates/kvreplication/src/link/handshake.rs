@@ -205,7 +205,7 @@ impl Link {
 
     fn send_psync(&mut self, out: &mut Vec<Output>) {
         let (id, offset) = match self.position {
-            // The id still lets a primary that has lost its data refuse.
+            // Offset -1 forces a full synchronization. The id is still sent, so that a primary that has lost its data can refuse.
             Some(position) if self.may_misorder && !position.id.is_tagged() => {
                 notice(out, "Partial resynchronization not wanted (the stream of kvcore 0.3.0 may have left other data here)");
                 (position.id.to_string(), "-1".to_owned())

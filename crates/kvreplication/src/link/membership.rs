@@ -1,10 +1,11 @@
-//! What `replication-commit majority` adds to the link: it takes only the group's history, and acknowledges unasked.
+//! The link's rules under `replication-commit majority`: it accepts only the group's history, and acknowledges without being
+//! asked.
 
 use super::{Link, Output, State, handshake, notice};
 use crate::history::{Offset, ReplId};
 use crate::majority::member::{Ack, Source};
 
-/// Whose data the link takes.
+/// The primaries from which the link accepts data.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum Trust {
     #[default]
@@ -19,7 +20,8 @@ pub(super) struct Membership {
     pub trust: Trust,
     /// The last round that the leader has sent on this connection.
     pub round: u64,
-    /// The last acknowledgement on it, with its round. Rounds come only after the first.
+    /// The last acknowledgement sent on this connection, with the round that it answered. `None`: none was sent yet, so the
+    /// leader sends no rounds yet.
     pub sent: Option<(Ack, u64)>,
 }
 
@@ -58,7 +60,7 @@ impl Link {
         };
         match &mut self.state {
             _ if goes_on => {}
-            // The former data is gone already.
+            // The node's former data is gone already, so the load continues and only the connection is closed.
             State::Loading(transfer) => {
                 transfer.is_cut_off = true;
                 out.push(Output::Close);
@@ -79,7 +81,8 @@ impl Link {
         }
     }
 
-    /// Hangs up unless the reply to PSYNC is the source's. Another process may be at its address by now, with less of its history.
+    /// Disconnects and returns true unless the reply to PSYNC offers the trusted source's history. Another process may be at the
+    /// source's address by now, with less of that history.
     pub(super) fn declines(&mut self, reply: &str, out: &mut Vec<Output>) -> bool {
         let Trust::Only(source) = self.trust() else { return false };
         let own = self.position.filter(|own| own.id == source.history).map_or(Offset(0), |own| own.offset);

@@ -10,8 +10,8 @@
 //!            └───────────────────────────────── anything fails ──────────────────────────────────────────────────┘
 //! ```
 //!
-//! The node's place in its primary's history is its [`Position`]. It is kept when a connection is lost and when the node gets another primary. It is
-//! given up only when the node's data is about to be replaced, or when the stream turns out to be corrupt.
+//! The node's position in its primary's history is its [`Position`]. It is kept when a connection is lost and when the node gets
+//! another primary. It is given up only when the node's data is about to be replaced, or when the stream turns out to be corrupt.
 //!
 //! Log lines are those of redis-server 7.0.15. Time is in milliseconds of any clock that does not go back.
 
@@ -38,7 +38,8 @@ use transfer::Transfer;
 
 /// Interval between two [`Input::Tick`]s that have an effect, unless the stream falls quiet.
 const CRON_MS: i64 = 1000;
-/// After so long without input, what is applied is acknowledged at the next tick. FAILOVER on a redis-server pauses writes until then.
+/// When the primary has sent nothing for this long, the next tick acknowledges the applied offset. FAILOVER on a redis-server
+/// pauses writes until then.
 const QUIET_MS: i64 = 50;
 /// Longest pause before the next full synchronization, after data sets could not be loaded.
 pub const BACKOFF_MAX_MS: i64 = 30_000;
@@ -70,11 +71,11 @@ enum State {
     Connected,
 }
 
-/// The primary's data sets that could not be loaded, since the last that could.
+/// The state of the back-off after data sets of the primary could not be loaded.
 struct Refused {
-    /// Why the last one failed.
+    /// Why the last load failed.
     reason: String,
-    /// The pause after the last one, and its end.
+    /// The length of the pause before the next attempt, and the time at which it ends.
     pause_ms: i64,
     until_ms: i64,
 }
@@ -313,7 +314,8 @@ impl Link {
         self.connect(now, "Reconnecting to MASTER", "", out);
     }
 
-    /// If the stream was found to be corrupt: disconnects, and gives up the node's place in it. To be called after [`Link::take_stream`].
+    /// If the stream was found to be corrupt: disconnects, and gives up the node's position in it. To be called after
+    /// [`Link::take_stream`].
     pub fn give_up_if_corrupt(&mut self, now: i64, out: &mut Vec<Output>) {
         if let Some(line) = self.corruption.take() {
             warning(out, line);

@@ -4,7 +4,7 @@
 //!       fetched, and in the node's own stream  fetched      not fetched
 //!      ├──────────────────────────────────┼──────────────┼──────────────┤
 //!    start                              taken           at
-//!                                           ▲ boundary: the last place that is not between MULTI and EXEC
+//!                                           ▲ boundary: the last offset that is not between MULTI and EXEC
 //! ```
 
 use super::compressed::CompressedStream;
@@ -18,7 +18,7 @@ use std::ops::Range;
 const MOVED_BYTES: usize = 64 << 10;
 /// Maximum capacity that an empty buffer keeps.
 const KEPT_BYTES_MAX: usize = 1 << 20;
-/// Decompression pauses when so many bytes were fetched, until the node's own stream has taken them.
+/// Decompression pauses while this many fetched bytes have not been appended to the node's own stream.
 const UNTAKEN_BYTES_MAX: usize = 1 << 20;
 const ROUND_BYTES_MAX: usize = 24;
 
@@ -43,7 +43,7 @@ pub(super) struct Stream {
 /// How the primary sends its commands on this connection.
 #[derive(Debug, Default)]
 enum StreamForm {
-    /// None of their bytes has come yet.
+    /// The stream's first byte has not come yet.
     #[default]
     Unknown,
     Plain,
@@ -74,7 +74,8 @@ impl Stream {
         matches!(&self.form, StreamForm::Compressed(compressed) if !compressed.is_drained())
     }
 
-    /// Looks at the first byte of the commands. No command begins as an envelope does.
+    /// Finds out from the stream's first byte whether it is compressed. No command begins with the first byte of a compression
+    /// envelope.
     #[cold]
     fn find_form(&mut self) {
         self.form = match self.waiting().first() {

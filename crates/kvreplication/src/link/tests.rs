@@ -367,9 +367,9 @@ fn a_broken_block_has_selected_nothing() {
     script.receive(select(2) + multi + set + &select(5) + set);
     let dbs: Vec<u32> = script.fetch().0.iter().map(|(_, db, _)| *db).collect();
     assert_eq!(dbs, [2, 2, 2, 5, 5]);
-    let place = 100 + select(2).len() as u64;
+    let expected = 100 + select(2).len() as u64;
     script.step(Input::Closed("reset".to_owned()));
-    assert_eq!(script.link.position().map(|position| (position.offset.0, position.db)), Some((place, 2)));
+    assert_eq!(script.link.position().map(|position| (position.offset.0, position.db)), Some((expected, 2)));
     script.step(Input::Connected).receive("+PONG\r\n").receive("+OK\r\n+OK\r\n+OK\r\n").receive("+CONTINUE\r\n");
     script.receive(multi.to_owned() + set + &select(5) + exec + set);
     let dbs: Vec<u32> = script.fetch().0.iter().map(|(_, db, _)| *db).collect();

@@ -7,7 +7,7 @@ use crate::history::{ID_DIGITS, Offset, Position, ReplId};
 /// A data set that is being received or loaded.
 #[derive(Debug)]
 pub(super) struct Transfer {
-    /// The data set's place in the primary's history; `None`: the primary has named none (SYNC).
+    /// The data set's position in the primary's history; `None`: the primary has named none (SYNC).
     goal: Option<(ReplId, Offset)>,
     end: End,
     to: LoadTo,
@@ -82,17 +82,17 @@ impl Link {
             return true;
         }
         let to = self.config.load_to;
-        let place = if to == LoadTo::Disk { "to disk" } else { "to parser" };
+        let target = if to == LoadTo::Disk { "to disk" } else { "to parser" };
         let mark = line.strip_prefix(b"$EOF:").and_then(|mark| mark.first_chunk::<ID_DIGITS>());
         let length = text.strip_prefix('$').and_then(|digits| digits.parse::<i64>().ok());
         match (mark, length.and_then(|length| u64::try_from(length).ok())) {
             (Some(mark), _) => {
                 transfer.end = End::Mark(*mark);
-                notice(out, &format!("MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF {place}"));
+                notice(out, &format!("MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF {target}"));
             }
             (None, Some(length)) => {
                 transfer.end = End::After(length);
-                notice(out, &format!("MASTER <-> REPLICA sync: receiving {length} bytes from master {place}"));
+                notice(out, &format!("MASTER <-> REPLICA sync: receiving {length} bytes from master {target}"));
             }
             (None, None) => {
                 self.note_failure(
@@ -122,7 +122,7 @@ impl Link {
         true
     }
 
-    /// The node's data is about to be dropped: neither replicas nor this link can continue from its place.
+    /// The node's data is about to be dropped: neither replicas nor this link can continue from its position.
     fn replace_data(&mut self, out: &mut Vec<Output>) {
         self.discard_position(out);
         out.push(Output::History(HistoryChange::Drop));

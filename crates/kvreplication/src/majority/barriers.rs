@@ -1,13 +1,14 @@
 //! The replies that wait for a majority.
 //!
-//! A barrier stands for replies that may show anything that was fed before it. It is passed when all that is committed, and when a
-//! majority has answered something that was sent after the barrier came: no other leader can have served before. New bytes of the
-//! stream are such a question. Without them the leader asks by a numbered *round*. Neither needs a clock.
+//! A barrier stands for replies that may show any write that was fed to the stream before it. The barrier is passed when all
+//! those writes are committed, and a majority has acknowledged something that the leader sent after the barrier was added. That
+//! proves that no other leader had begun to serve by then. New bytes of the stream serve as this check. Without new bytes, the
+//! leader sends a numbered *round*. Neither needs a clock.
 
 use crate::history::Offset;
 use std::collections::VecDeque;
 
-/// How far a leader is, or a majority with it.
+/// The progress that a barrier waits for, or the progress that a majority has confirmed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Watermark {
     pub offset: Offset,
@@ -42,7 +43,7 @@ impl<T> Barriers<T> {
         self.arrived.is_empty() && self.waiting.is_empty()
     }
 
-    /// Sets what the arrivals wait for. The round is 0 if the stream has just grown.
+    /// Makes the barriers in `arrived` wait for `needed`. Its round is 0 if the stream has just grown.
     pub fn place(&mut self, needed: Watermark) {
         assert!(self.waiting.back().is_none_or(|(last, _)| last.offset <= needed.offset), "a leader's stream only grows");
         self.waiting.extend(self.arrived.drain(..).map(|waiter| (needed, waiter)));

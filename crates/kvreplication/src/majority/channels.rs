@@ -1,6 +1,7 @@
 //! The connections on which a member sends `REPLCONF MEMBER <message>` to the others, and gets their messages in reply.
 //!
-//! Each has one request in flight. News that come meanwhile leave with the next.
+//! Each connection has at most one request in flight. If the member's status changes meanwhile, the next request carries the
+//! change.
 
 use super::wire::Message;
 use crate::primary::request::{WRONG_GROUP, group_capability};
@@ -52,7 +53,7 @@ impl Channels {
         self.all.iter().find(|channel| channel.connection == Some(connection)).map(|channel| &channel.to)
     }
 
-    /// A node that is there, and cannot say yet what data it has.
+    /// The address of a node that has answered [`STARTING`]: it runs, but cannot say yet what data it has.
     pub fn starting(&self) -> Option<&Address> {
         self.all.iter().find(|channel| channel.is_starting).map(|channel| &channel.to)
     }
@@ -140,7 +141,7 @@ impl Channels {
         }
     }
 
-    /// Returns the message that these bytes complete, or why the node has begun to refuse.
+    /// Returns the message that these bytes complete, or the reason for a refusal that differs from the last one.
     pub fn received(&mut self, connection: ClientId, bytes: &[u8]) -> Option<Result<Message, String>> {
         let channel = self.find(connection)?;
         channel.received.extend_from_slice(bytes);
@@ -159,7 +160,8 @@ impl Channels {
         channel.received = Vec::new();
         let refusal = outcome.as_ref().and_then(|outcome| outcome.as_ref().err()).cloned();
         channel.is_starting = refusal.as_ref().is_some_and(|why| why.ends_with(STARTING));
-        // The connection then times out, and the next one has the passwords and the address of that time.
+        // After such an error the channel stays busy until it times out. The next connection then uses the current passwords and
+        // address.
         channel.is_busy =
             refusal.as_ref().is_some_and(|why| ["NOAUTH", "WRONGPASS", WRONG_GROUP].iter().any(|code| why.starts_with(code)));
         let outcome = outcome?;

@@ -1,6 +1,6 @@
 //! A node's part in `replication-commit majority`, as one state machine.
 //!
-//! The caller gives it what has happened, calls [`Consensus::step`], makes [`Consensus::service`] and [`Consensus::lease_until_ms`] known to
+//! The caller reports events, calls [`Consensus::step`], makes [`Consensus::service`] and [`Consensus::lease_until_ms`] known to
 //! the cores, and only then carries out the [`Output`]s. The machine never calls back. Time is in milliseconds of a steady clock.
 //!
 //! Only a leader's shards act as a primary's. Every other member is a replica, whatever `replicaof` says.
@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// The pause after a write of `majority.conf` or `majority.progress` has failed.
 const RETRY_MS: i64 = 1000;
 
-/// What the rest of the node says at a step.
+/// The configuration and state of the node, as input to [`Consensus::step`].
 #[derive(Clone, Copy)]
 pub struct Facts {
     /// `replication-members`; `None`: `replication-commit` is `async`.
@@ -39,11 +39,12 @@ pub struct Facts {
     pub challenges: bool,
     /// The node is a cluster's primary without slots.
     pub is_slotless: bool,
-    /// Commands wait while more of the stream than this is not committed.
+    /// Commands wait while the uncommitted part of the stream is longer than this.
     pub uncommitted_bytes_max: u64,
 }
 
-/// What the caller is to do, in this order. `W` waits for a majority.
+/// An action for the caller, which must carry out the outputs in their order. `W` is the caller's token for replies that wait for
+/// a majority.
 pub enum Output<W> {
     /// Change `majority.conf`, and call [`Consensus::stored`] at once.
     Store(Write),
@@ -66,7 +67,7 @@ pub enum Output<W> {
     TenureBegins(Tenure),
     /// Close the clients that wait for replies of this tenure, and give up these waiters.
     TenureEnds(Tenure, Vec<W>),
-    /// The replies of this tenure may leave, as far as they have waited with these waiters.
+    /// Send the replies that these waiters have held back in this tenure.
     Release(Tenure, Vec<W>),
     /// Another member leads, so subscribers have to look for the primary again.
     CloseSubscribers,
@@ -84,7 +85,7 @@ pub struct Consensus<W> {
     /// `None`: the mode is off.
     group: Option<Group>,
     storage: Storage,
-    /// When to write the file again; `None`: the last write has succeeded.
+    /// When to try writing `majority.conf` again; `None`: the last write has succeeded.
     retry_ms: Option<i64>,
     /// Likewise for `majority.progress`.
     progress_retry_ms: Option<i64>,
@@ -95,13 +96,13 @@ pub struct Consensus<W> {
     service: Service,
     patience: Patience,
     hiding: Hiding,
-    /// The group has had the say over the node's role at the last step.
+    /// At the last step the group, not `replicaof`, decided the node's role.
     is_in_charge: bool,
     /// The present value of `replicaof`.
     remembered: Option<Address>,
     /// The term and phase that the log last named.
     logged: Option<(u64, Phase)>,
-    /// The term for whose victory the cluster has got the shard's slots.
+    /// The last term for which [`Output::TakeMandate`] was emitted; 0: none.
     briefed: u64,
     outputs: VecDeque<Output<W>>,
 }
@@ -137,7 +138,7 @@ impl<W> Consensus<W> {
         self.group.as_ref()
     }
 
-    /// `None`: the node is in no group, or that has yet to form.
+    /// The node's group. `None`: the mode is off, or the group has not formed yet.
     pub fn joined(&self) -> Option<&Group> {
         self.group.as_ref().filter(|group| group.status().has_group())
     }
@@ -151,7 +152,8 @@ impl<W> Consensus<W> {
         self.service
     }
 
-    /// Until then, replies of the open tenure need no barrier if they show only what is committed.
+    /// The end of the leader's lease; `None`: it has none. Until that time, replies of the open tenure need no barrier if they
+    /// show only what is committed.
     pub fn lease_until_ms(&self) -> Option<i64> {
         self.lease_until_ms
     }
@@ -204,7 +206,7 @@ impl<W> Consensus<W> {
         self.group = Some(group);
     }
 
-    /// Goes on as the member that `file` describes. `resumed`: what the start has [made](Saved::resume) of that. See also
+    /// Goes on as the member that `file` describes. `resumed`: the result of [`Saved::resume`] for that file. See also
     /// [`Group::restarted`].
     pub fn rejoin(&mut self, now: i64, file: &Saved, resumed: Saved, primary: Option<Address>, tracker: Tracker, seed: u64) {
         self.storage = Storage::resume(file, &resumed);
@@ -221,7 +223,8 @@ impl<W> Consensus<W> {
         self.release_role()
     }
 
-    /// REPLICAOF, or the cluster's decision. The caller sets the directive.
+    /// Names the primary to follow, after REPLICAOF or a decision of the cluster; `None` nominates this node. The caller sets the
+    /// directive.
     pub fn designate(&mut self, now: i64, primary: Option<Address>) {
         if let Some(group) = &mut self.group {
             self.remembered = primary.clone();
@@ -240,7 +243,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Nothing listens at this address.
+    /// Reports that a connection to this address was refused.
     pub fn note_refused(&mut self, address: &Address) {
         if let Some(group) = &mut self.group {
             group.note_refused(address);
@@ -253,7 +256,7 @@ impl<W> Consensus<W> {
         group.ok_or("This node is in no group of replication-commit majority")?.recover(now, address)
     }
 
-    /// The outcome of [`Output::Store`]. True if that is the first of several failures.
+    /// Reports the outcome of [`Output::Store`]. Returns true if this write has failed and the previous one had not.
     pub fn stored(&mut self, now: i64, is_ok: bool) -> bool {
         if let Some(group) = &self.group {
             self.storage.written(group.status(), is_ok);
@@ -261,7 +264,7 @@ impl<W> Consensus<W> {
         std::mem::replace(&mut self.retry_ms, (!is_ok).then_some(now + RETRY_MS)).is_none() && !is_ok
     }
 
-    /// The outcome of [`Output::StoreProgress`]. True if that is the first of several failures.
+    /// Reports the outcome of [`Output::StoreProgress`]. Returns true if this write has failed and the previous one had not.
     pub fn progress_stored(&mut self, now: i64, is_ok: bool) -> bool {
         if let Some(group) = self.group.as_mut().filter(|_| is_ok) {
             let is_in_step = group.is_in_step();
@@ -270,7 +273,7 @@ impl<W> Consensus<W> {
         std::mem::replace(&mut self.progress_retry_ms, (!is_ok).then_some(now + RETRY_MS)).is_none() && !is_ok
     }
 
-    /// The data files have other names.
+    /// Makes the next write replace `majority.conf`. Call this when the names of the data files have changed.
     pub fn outdate_file(&mut self) {
         self.storage.outdate();
     }
@@ -281,7 +284,8 @@ impl<W> Consensus<W> {
         self.storage.next_write(self.joined()?.status())
     }
 
-    /// Lets a waiter wait until a majority has all that was fed so far. Without a tenure it is released at once.
+    /// Holds `waiter` until a majority has all commands that were fed to the stream so far. Without a tenure it is released at
+    /// once.
     pub fn await_majority(&mut self, waiter: W) {
         match self.tenures.term() {
             Some(_) => self.tenures.add(Some(waiter)),
@@ -297,7 +301,8 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Call this when all that was fed is in the stream, which has the end `offset`. `has_grown`: some of that has not been sent yet.
+    /// Sets the offset and round that new barriers wait for. Call this when all fed commands are in the stream, which ends at
+    /// `offset`. `has_grown`: some of the stream's bytes have not been sent yet.
     pub fn place_barriers(&mut self, now: i64, offset: Offset, has_grown: bool, begin_round: impl FnOnce() -> u64) {
         let renews = std::mem::take(&mut self.is_renewal_due);
         let round = if renews || (self.tenures.has_arrivals() && !has_grown) { begin_round() } else { 0 };
@@ -379,7 +384,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// True if the group has had the say so far.
+    /// Ends the group's control of the node's role. Returns true if the group had that control.
     fn release_role(&mut self) -> bool {
         self.briefed = 0;
         self.storage = Storage::default();
@@ -473,7 +478,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// The writes come first, because the other outputs may change the status.
+    /// The outputs that write files go to the front of the queue, because the other outputs may change the status.
     fn store(&mut self, now: i64) {
         let is_due = self.progress_retry_ms.is_none_or(|retry_ms| now >= retry_ms);
         if let Some(group) = self.group.as_mut().filter(|group| is_due && group.status().has_group()) {

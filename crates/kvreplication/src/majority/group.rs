@@ -1,4 +1,4 @@
-//! A node's conduct in its group: when it campaigns, whom it follows, and whom it seats as a leader.
+//! A node's policy in its group: when it campaigns, which node it follows, and, as the leader, which nodes it gives a seat.
 //!
 //! Sentinel, the cluster or an operator *nominates* a node by making it the primary. Outside a cluster, members that are left without a
 //! leader nominate themselves. The nominee campaigns until it leads, or learns that another node does. Time is in milliseconds of a steady
@@ -19,14 +19,14 @@ use kvmachine::Address;
 use kvshard::random::Random;
 use std::collections::BTreeMap;
 
-/// A node counts as online for so long after its last message, and is remembered for so long.
+/// How long after its last message a node counts as online, and how long it is remembered.
 const ONLINE_MS: i64 = 1500;
 const REMEMBERED_MS: i64 = 10_000;
-/// For so long a new nominee campaigns even against a leader.
+/// How long a new nominee campaigns even if the group has a leader.
 pub const CHALLENGE_MS: i64 = 3000;
-/// The time that a candidate has. The next one waits up to half as long more.
+/// The election timeout. The next campaign waits for this time plus a random part of up to half of it.
 const ELECTION_MS: i64 = 800;
-/// Members without a leader leave the choice to the Sentinels for so long. Then they nominate themselves, this far apart.
+/// How long members without a leader wait for the Sentinels to choose one. Then they nominate themselves, `TURN_MS` apart.
 const NOMINATION_MS: i64 = 2500;
 const TURN_MS: i64 = 500;
 /// The most other nodes that are remembered.
@@ -39,7 +39,7 @@ struct Peer {
     heard_ms: i64,
 }
 
-/// What the rest of the node says at a step.
+/// The configuration and state of the node, as input to [`Group::step`].
 #[derive(Clone, Copy)]
 pub struct Local {
     /// `replication-members`; `None`: `replication-commit` is `async`.
@@ -69,7 +69,7 @@ pub struct Group {
     peers: BTreeMap<MemberId, Peer>,
     /// The node that this one was told to follow; `None`: it is nominated.
     primary: Option<Address>,
-    /// The member that has answered at that address.
+    /// The id of the member at the address `primary`; `None`: not known yet.
     primary_id: Option<MemberId>,
     successor: Option<MemberId>,
     now: i64,
@@ -77,14 +77,15 @@ pub struct Group {
     challenges_until: i64,
     term_began: i64,
     next_campaign: i64,
-    /// When the group last had a leader, or this node could not have replaced it.
+    /// The last time at which the group had a leader, or this node reached no majority.
     led_ms: i64,
     promised_until: i64,
     fitness: Fitness,
     tracker: Tracker,
     /// As a follower: since its link came up, the node has had all that the leader had committed.
     is_current: bool,
-    /// This process has been current, or has seen that there is no leader to catch up with.
+    /// Since this process started, `is_current` has been true once, or the node has led, or it has seen that there is no leader
+    /// to catch up with.
     has_arrived: bool,
     /// See [`Group::take_setback`].
     was_set_back: bool,
@@ -117,7 +118,8 @@ impl Group {
         }
     }
 
-    /// After a restart. The clock has begun at 0 with the process. `seed` differs at each start, so that a new id is one that no node has had.
+    /// Creates the group of a restarted member. The clock has begun at 0 with the process. `seed` differs at each start, so that
+    /// a new id is one that no node has had.
     pub fn restarted(now: i64, status: Status, shard: String, primary: Option<Address>, tracker: Tracker, seed: u64) -> Group {
         Group {
             member: Member::restarted(status.clone()),
@@ -180,7 +182,7 @@ impl Group {
         self.address = Some(address);
     }
 
-    /// REPLICAOF, or the cluster's decision.
+    /// Names the primary to follow, after REPLICAOF or a decision of the cluster; `None` nominates this node.
     pub fn designate(&mut self, now: i64, primary: Option<Address>) {
         let is_running = self.status().phase != Phase::Follower;
         let challenges = primary.is_none() && self.status().has_group() && !self.status().leads();
@@ -194,7 +196,7 @@ impl Group {
         }
     }
 
-    /// What to tell the others; `None` while the node does not know its address.
+    /// The message for the other members; `None` while the node does not know its address.
     pub fn message(&self) -> Option<Message> {
         Some(Message {
             shard: self.shard.clone(),
@@ -207,7 +209,7 @@ impl Group {
         })
     }
 
-    /// Differs whenever the others should get a message at once.
+    /// A summary of the member's state. When it changes, the other members should get a message at once.
     pub fn news(&self) -> News {
         let Status { id, term, vote, phase, log, roster } = self.status();
         // A member whose promise has ended gets the candidate's request again in the reply.
@@ -287,7 +289,7 @@ impl Group {
         std::mem::take(&mut self.was_set_back)
     }
 
-    /// Nothing listens at this address.
+    /// Reports that a connection to this address was refused. The node there counts as offline at once.
     pub fn note_refused(&mut self, address: &Address) {
         for peer in self.peers.values_mut().filter(|peer| peer.message.address == *address) {
             peer.heard_ms = peer.heard_ms.min(self.now - ONLINE_MS);
@@ -377,7 +379,8 @@ impl Group {
         self.status().is_voter() && is_in_step
     }
 
-    /// The members with the newest logs go first, which spares the winner a fetch.
+    /// Whether this member should nominate itself now. The members with the newest logs go first, which spares the winner a
+    /// fetch.
     fn is_turn_to_stand(&self) -> bool {
         let own = self.status();
         let goes_first =
@@ -430,7 +433,7 @@ impl Group {
         is_due && self.reaches_quorum() && !current.any(is_busy)
     }
 
-    /// For how long this node has reached a majority in which nobody has a leader.
+    /// Milliseconds for which this node has been reaching a majority in which no member has a leader.
     pub fn leaderless_ms(&self) -> i64 {
         self.now - self.led_ms
     }

@@ -13,7 +13,7 @@ pub const LEASE_MS: i64 = 800;
 
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
 pub struct Lease {
-    /// Recent rounds, each with a time before it was sent.
+    /// The numbers of recent rounds, each with a time that was read before the round was sent.
     rounds: VecDeque<(u64, i64)>,
 }
 
@@ -24,7 +24,7 @@ impl Lease {
         self.rounds.push_back((round, now));
     }
 
-    /// When the lease ends. `acks`: those on the open connections, each with the round that it answers.
+    /// When the lease ends. `acks`: the last acknowledgements on the open connections, each with the round that it answers.
     pub fn until_ms(&self, status: &Status, acks: &[(Ack, u64)]) -> Option<i64> {
         let promised = agreed_round(status, acks.iter().filter(|(ack, _)| ack.promises)).filter(|_| status.leads())?;
         self.rounds.iter().rfind(|(round, _)| *round <= promised).map(|(_, began_ms)| began_ms + LEASE_MS)

@@ -14,7 +14,7 @@ use crate::history::{Offset, ReplId};
 use kvmachine::Address;
 use std::collections::BTreeMap;
 
-/// A recovery skips so many terms, to outrank the members that it cannot reach.
+/// A recovery skips this many terms, to outrank the members that it cannot reach.
 const RECOVERY_TERMS: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -30,10 +30,11 @@ pub enum Phase {
     },
 }
 
-/// What a member's data is worth.
+/// How new and how complete a member's data is. Elections compare members by this.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Debug)]
 pub struct Log {
-    /// The last term in which the member had all that the leader began with; 0: it has never had the group's data.
+    /// The last term in which the member caught up with the offset at which that term's leader began; 0: it has never had the
+    /// group's data.
     pub term: u64,
     pub offset: Offset,
     /// `None`: the data is incomplete. The member still votes, but nobody can fetch from it.
@@ -79,7 +80,7 @@ impl Status {
     }
 }
 
-/// The member whose data another one copies. With less than `offset` of it, committed writes may be missing.
+/// The member whose data another one copies. Until the copy has reached `offset`, committed writes may be missing.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Source {
     pub id: MemberId,
@@ -87,7 +88,7 @@ pub struct Source {
     pub offset: Offset,
 }
 
-/// A member's word that it is still in `term`, and keeps that leader's stream up to `offset`.
+/// A member's acknowledgement that it is still in `term`, and keeps the stream of that term's leader up to `offset`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ack {
     pub id: MemberId,
@@ -97,10 +98,11 @@ pub struct Ack {
     pub promises: bool,
 }
 
-/// A follower's word to elect no other leader for a while, on which its leader's [lease](super::lease) rests.
+/// A follower's promise to elect no other leader for a while, on which its leader's [lease](super::lease) rests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Promise {
-    /// With its term. `None`: the member has restarted, and does not know to whom it has promised.
+    /// The leader that has got the promise, and its term. `None`: the member has restarted, and does not know which leader that
+    /// was.
     pub leader: Option<(MemberId, u64)>,
 }
 
@@ -114,13 +116,13 @@ impl Promise {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Member {
     status: Status,
-    /// The part of the log that the member may acknowledge.
+    /// The offset up to which the member may acknowledge the stream; `None`: it may acknowledge nothing.
     kept: Option<Offset>,
     source: Option<Source>,
     promise: Option<Promise>,
     /// As a candidate: the logs of the others that have voted for it.
     votes: BTreeMap<MemberId, Log>,
-    /// As a leader: what the others have reported in this term.
+    /// As a leader: the offsets that the other members have acknowledged in this term, and the ranks of their rosters.
     acked: BTreeMap<MemberId, Offset>,
     rosters: BTreeMap<MemberId, (u64, u64)>,
     commit: Option<Offset>,
@@ -158,7 +160,7 @@ impl Member {
         self.source
     }
 
-    /// What a follower tells its leader.
+    /// The acknowledgement for the leader. `None` unless the member is a follower that has caught up.
     pub fn ack(&self) -> Option<Ack> {
         let Status { id, term, phase, .. } = self.status;
         let offset = self.kept.filter(|_| phase == Phase::Follower && self.has_caught_up())?;
@@ -187,7 +189,8 @@ impl Member {
         self.source.is_some_and(|source| self.status.log.history == Some(source.history) && self.kept >= Some(source.offset))
     }
 
-    /// Takes note of the node's data: where it ends, unless it is incomplete, and how much of it is as safe as the node can make it.
+    /// Records the state of the node's data. `end`: where the data ends; `None` if it is incomplete. `kept`: the offset up to
+    /// which the data is as safe as the node can make it.
     pub fn observe(&mut self, end: Option<(ReplId, Offset)>, kept: Option<Offset>) {
         let log = &mut self.status.log;
         match end {
@@ -239,7 +242,7 @@ impl Member {
         self.advance();
     }
 
-    /// From here on the member acknowledges nothing to earlier leaders.
+    /// Enters a higher term. From here on the member acknowledges nothing to earlier leaders.
     fn enter(&mut self, term: u64) {
         assert!(term > self.status.term, "terms only rise");
         self.resign();
@@ -300,7 +303,7 @@ impl Member {
         }
     }
 
-    /// As a candidate: counts a member's vote only if it comes again.
+    /// As a candidate: forgets a member's vote, which counts only if that member sends it again.
     pub fn discard_vote(&mut self, id: MemberId) {
         self.votes.remove(&id);
     }
@@ -326,7 +329,7 @@ impl Member {
         }
     }
 
-    /// Every later leader has the stream up to here. `None` until a majority has caught up with this leader.
+    /// The commit offset: every later leader has the stream up to here. `None` until a majority has caught up with this leader.
     pub fn commit(&self) -> Option<Offset> {
         self.commit
     }
@@ -339,7 +342,8 @@ impl Member {
             && roster.has_quorum(|id| self.acked_by(id) >= Some(self.inherited))
     }
 
-    /// Does nothing until the last change is committed.
+    /// Applies `change` to the roster. Does nothing until the previous change is committed, or if the new quorums would not
+    /// overlap the old.
     pub fn change_roster(&mut self, change: Change) {
         if self.is_roster_committed()
             && let Some(next) = self.status.roster.after(change)

@@ -4,7 +4,8 @@
 //! [`consensus`] is the state machine that a node drives. Safety depends on these parts, which a model checker explores together:
 //!
 //! - [`member`], [`roster`]: votes, commits and seats.
-//! - [`storage`], [`saved`]: what a member may acknowledge, what it must store first, and what a restart makes of that.
+//! - [`storage`], [`saved`]: how much a member may acknowledge, what it must store first, and how a restart uses the stored
+//!   state.
 //! - [`tenure`], [`barriers`], [`lease`]: which replies may leave.
 //!
 //! [`progress`] finds a member whose files were all set back together.
@@ -13,7 +14,7 @@
 //!
 //! - [`group`]: when to campaign, whom to follow and whom to seat.
 //! - [`service`]: when clients wait or are refused.
-//! - [`wire`], [`channels`]: how members tell each other.
+//! - [`wire`], [`channels`]: the members' messages, and the connections that carry them.
 
 pub mod barriers;
 pub mod channels;

@@ -1,9 +1,10 @@
 //! Finds a member whose directory was set back, as by a volume's snapshot.
 //!
-//! Such a member's files agree with each other, so its start finds nothing wrong. But it has forgotten votes and acknowledgements. So
-//! each message has the sender's own [`Progress`], which is on its disk and never goes back, and the furthest that the sender has
-//! heard of each other seat. A member that hears of more progress of its own than it has made gives up its id. It does so before it
-//! takes the rest of the message, which may be a vote or the request for one.
+//! Such a member's files agree with each other, so its start finds nothing wrong. But it has forgotten votes and
+//! acknowledgements. So each message has the sender's own [`Progress`], which is on its disk and never goes back, and the
+//! furthest that the sender has heard of each other seat. If a message reports more progress for its receiver than the receiver
+//! has, the receiver gives up its id. It does so before it takes the rest of the message, which may be a vote or the request for
+//! one.
 //!
 //! `majority.progress` keeps this over a restart:
 //!
@@ -26,12 +27,12 @@ pub const FILE_NAME: &str = "majority.progress";
 /// How far a member has come. A member's later progress is greater.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Progress {
-    /// How many of the member's processes have caught up with a leader, or led. One that has not leaves the number as it is, so that
-    /// restarts alone do not make up for a loss.
+    /// The number of the member's starts after which it has led, or caught up with a leader. Other starts do not count, so that
+    /// restarts alone cannot bring a member that was set back up to its former number.
     pub generation: u64,
     pub term: u64,
     pub log_term: u64,
-    /// What the member's files have at least. `None` without `appendfsync always`.
+    /// The offset and history that the member's files have at least. `None` without `appendfsync always`.
     pub durable: Option<(Offset, ReplId)>,
 }
 
@@ -68,7 +69,7 @@ pub enum Write {
 }
 
 impl Tracker {
-    /// After a restart. Lines that are missing or damaged count as empty.
+    /// Reads `majority.progress` after a restart. Lines that are missing or damaged count as empty.
     pub fn parse(file: &[u8]) -> Tracker {
         let text = String::from_utf8_lossy(file);
         let field = |index: usize, name: &str| checked(text.lines().nth(index)?)?.strip_prefix(name);
@@ -80,7 +81,7 @@ impl Tracker {
         }
     }
 
-    /// Call this with what `majority.conf` is about to say.
+    /// Updates the member's own durable position. Call this with the retention that is about to be written to `majority.conf`.
     pub fn note_retention(&mut self, retention: &Retention) {
         self.durable = match retention {
             Retention::Durable { histories, acked } => histories.first().map(|history| (*acked, *history)),
@@ -100,7 +101,7 @@ impl Tracker {
         report.get(&own.id).is_some_and(|progress| progress.is_lost_by(own, self.generation))
     }
 
-    /// Whether the sender of this status and report was set back. A message that another has overtaken looks the same.
+    /// Whether the sender of this status and report was set back. Also true for a message that arrives after a newer one.
     pub fn is_behind(&self, sender: &Status, report: &BTreeMap<MemberId, Progress>) -> bool {
         let known = self.others.get(&sender.id).zip(report.get(&sender.id));
         known.is_some_and(|(known, reported)| known.is_lost_by(sender, reported.generation))
@@ -117,7 +118,8 @@ impl Tracker {
         }
     }
 
-    /// `None`: the file is up to date. `is_in_step`: the member leads, or has caught up with a leader.
+    /// The next change of the file; `None`: the file is up to date. `is_in_step`: the member leads, or has caught up with a
+    /// leader.
     pub fn next_write(&self, is_in_step: bool) -> Option<Write> {
         let head = |generation: u64| line(&format!("generation {generation:020} "));
         let seats = || line(&format!("seats {}", Seats(&self.others)));

@@ -37,12 +37,13 @@ impl Roster {
         (self.term, self.version)
     }
 
-    /// The members that must have a write. Vacant seats count against it.
+    /// The number of members that must have a write before it is committed. Vacant seats count as members that lack it.
     pub fn write_quorum(&self) -> usize {
         self.size.max(self.seats.len()) / 2 + 1
     }
 
-    /// The members that elect a leader or accept a roster. That is less than a write needs only after a recovery.
+    /// The number of members that it takes to elect a leader or accept a roster. Only after a recovery is it below the write
+    /// quorum.
     pub fn quorum(&self) -> usize {
         self.write_quorum().min(self.seats.len())
     }
@@ -74,7 +75,7 @@ impl Roster {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Also gives a member a new address.
+    /// Gives a node a seat, or a seated member a new address.
     Seat(MemberId, Address),
     Unseat(MemberId),
     Resize(usize),

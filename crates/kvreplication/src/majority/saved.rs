@@ -6,7 +6,7 @@
 //! <retention> <offset> <shard> <status> <CRC-64>
 //! ```
 //!
-//! A checksum covers all before its space. Formats up to 12 have only the last line.
+//! Each checksum covers its line up to the space before it. Formats up to 12 have only the last line.
 
 use super::member::{Log, Status};
 use super::wire::Words;
@@ -15,33 +15,33 @@ use kvshard::codec::crc64::crc64;
 
 pub const FILE_NAME: &str = "majority.conf";
 
-/// Why the node's files have all that it has acknowledged.
+/// The guarantee that the node's data files hold every write that it has acknowledged.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
 pub enum Retention {
-    /// They may not.
+    /// There is no guarantee.
     #[default]
     None,
-    /// It acknowledges only positions to which a start can return.
+    /// The node acknowledges only positions that it can load from its files after a restart.
     Durable {
-        /// The history in which it has last acknowledged, and then those that the files may have gone on to.
+        /// The history in which the node has last acknowledged, and then those that the files may have gone on to.
         histories: Vec<ReplId>,
-        /// The files have at least so much of the first history, unless they are damaged or an older copy.
+        /// The files hold the first history at least up to this offset, unless they are damaged or an older copy.
         acked: Offset,
     },
-    /// It was shut down with its last write at this offset.
+    /// The node was shut down cleanly, with its last write at this offset.
     Closed(Offset),
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Saved {
     pub retention: Retention,
-    /// Names the data files for which this file speaks. Empty: any.
+    /// The name of the data files to which `retention` applies. Empty: any.
     pub files: String,
     pub shard: String,
     pub status: Status,
 }
 
-/// What the data files of a start say about their place in the stream.
+/// The position in the stream of the data files that the node finds at its start.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Found {
     pub exact: Option<Position>,
@@ -51,7 +51,8 @@ pub struct Found {
 }
 
 impl Retention {
-    /// Whether append-only files have all that the member has acknowledged at this position, so that what follows it can go.
+    /// Whether append-only files that end at `position` hold every write that the member has acknowledged. If so, the files may
+    /// be cut there.
     pub fn is_met_at(&self, position: Position) -> bool {
         let Retention::Durable { histories, acked } = self else { return false };
         match histories.iter().position(|history| *history == position.id) {
@@ -111,7 +112,7 @@ impl Saved {
         Some(Saved { retention, files: files.to_owned(), shard: words.name()?, status: words.status()? })
     }
 
-    /// Whether the data that a start has `found` has all that the member has acknowledged.
+    /// Whether the data that the node has `found` at its start holds every write that the member has acknowledged.
     pub fn is_met_by(&self, found: Found) -> bool {
         found.exact.is_some_and(|at| match self.retention {
             Retention::None => false,

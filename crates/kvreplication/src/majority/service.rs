@@ -3,15 +3,16 @@
 use super::tenure::Tenure;
 use crate::history::Offset;
 
-/// Clients wait so long for a majority; or so long for one that is online, and busy with a huge command.
+/// How long clients wait for a majority before they are refused. The longer time applies while a majority is online, as it may be
+/// busy with a huge command.
 const PATIENCE_MS: i64 = 3000;
 const BUSY_PATIENCE_MS: i64 = 15_000;
-/// After so long without progress new commands wait. They can still be refused, unlike those that have run.
+/// After this long without progress, new commands wait. They can still be refused, unlike those that have run.
 const STALL_MS: i64 = 500;
-/// Sentinels may name a former primary for so long after its successor has begun to lead.
+/// How long Sentinels may still name a former primary after its successor has begun to lead.
 const NAMED_MS: i64 = 2000;
 
-/// What becomes of commands on data, as far as `replication-commit` decides.
+/// How the node treats commands on data, as far as `replication-commit` decides.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum Service {
     #[default]
@@ -27,7 +28,7 @@ pub enum Service {
 /// For how long a nominee has waited for its majority.
 #[derive(Default)]
 pub(super) struct Patience {
-    /// When the majority last got on, or nothing waited for it; and its offset then.
+    /// The last time at which the majority made progress or no reply waited for it; and the last commit offset seen.
     progress_ms: i64,
     commit: Option<Offset>,
 }
@@ -37,7 +38,7 @@ impl Patience {
         self.progress_ms = now;
     }
 
-    /// True if the offset has risen.
+    /// Records the commit offset. Returns true if it has risen.
     pub(super) fn note_commit(&mut self, commit: Option<Offset>) -> bool {
         std::mem::replace(&mut self.commit, commit) < commit
     }
@@ -52,11 +53,12 @@ impl Patience {
     }
 }
 
-/// A replica that clients may take for the primary shows no data: it has led, or has restarted and does not know.
+/// Keeps a replica from showing data while clients may mistake it for the primary. That is so after it has led, or after a
+/// restart if it does not know whether it has led.
 #[derive(Default)]
 pub(super) struct Hiding {
     is_on: bool,
-    /// Nobody else led at the last step.
+    /// No other member led at the last step.
     was_named: bool,
     named_until_ms: Option<i64>,
 }
@@ -70,8 +72,8 @@ impl Hiding {
         self.is_on
     }
 
-    /// `is_named`: no other member leads. `is_current`: the node has caught up with the one that does. True when the Sentinels have had
-    /// the time to name that one.
+    /// `is_named`: no other member leads. `is_current`: the node has caught up with the one that does. Returns true, once, when
+    /// the Sentinels have had enough time to name the new leader.
     pub(super) fn step(&mut self, now: i64, is_named: bool, is_current: bool) -> bool {
         if !self.is_on {
             return false;

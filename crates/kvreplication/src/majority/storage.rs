@@ -1,6 +1,7 @@
 //! How much of the stream a member may acknowledge, and what [`majority.conf`](super::saved) must say before it does.
 //!
-//! The file is kept ahead of the member's words: no status, acknowledgement or reply leaves until it [covers](Storage::covers) them.
+//! The member writes the file before it sends anything that depends on it: no status, acknowledgement or reply leaves until it
+//! [covers](Storage::covers) them.
 
 use super::member::{Member, Status};
 use super::saved::{Retention, Saved};
@@ -20,12 +21,12 @@ pub struct Data {
     pub logged: Offset,
     /// `appendfsync always` is in force.
     pub syncs: bool,
-    /// A start would return to this position or a later one, also after a power cut.
+    /// A restart would load the data up to this position or a later one, also after a power cut.
     pub durable: Option<(ReplId, Offset)>,
 }
 
 impl Data {
-    /// The part of the log that the member may acknowledge.
+    /// The offset up to which the member may acknowledge the stream; `None`: it may acknowledge nothing.
     pub fn kept(&self) -> Option<Offset> {
         let (_, end) = self.end?;
         let offset = if self.syncs { self.durable_in_history()?.1 } else { self.logged };
@@ -48,13 +49,13 @@ pub enum Write {
 
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
 pub struct Storage {
-    /// What holds for the data files now.
+    /// The guarantee that holds for the data files now.
     retention: Retention,
     /// The end of the writes that the member may have acknowledged without a sync.
     unsynced: Option<(ReplId, Offset)>,
-    /// What this process has stored. `None`: nothing, or the last write has failed.
+    /// The state that this process has last written to the file. `None`: nothing, or the last write has failed.
     stored: Option<(Retention, Essence)>,
-    /// The file may let a restarted node keep its vote, so it must not be behind.
+    /// The file on disk may let a restarted node keep its id and vote, so the member must not send anything that the file lacks.
     is_binding: bool,
 }
 
@@ -75,7 +76,7 @@ impl Essence {
 }
 
 impl Storage {
-    /// After a restart. `file`: what the start has read; `resumed`: what it has [made](Saved::resume) of that.
+    /// The state after a restart. `file`: the contents of `majority.conf`; `resumed`: the result of [`Saved::resume`] for them.
     pub fn resume(file: &Saved, resumed: &Saved) -> Storage {
         Storage { retention: resumed.retention.clone(), is_binding: file.retention != Retention::None, ..Storage::default() }
     }
@@ -122,7 +123,7 @@ impl Storage {
         self.stored = None;
     }
 
-    /// `None`: the file is up to date.
+    /// The next change of the file; `None`: the file is up to date.
     pub fn next_write(&self, status: &Status) -> Option<Write> {
         let stored = self.stored.as_ref().filter(|(_, essence)| *essence == Essence::of(status));
         match (stored.map(|(retention, _)| retention), &self.retention) {
@@ -143,7 +144,7 @@ impl Storage {
         self.stored = is_ok.then(|| (self.retention.clone(), Essence::of(status)));
     }
 
-    /// Whether the member may speak. Otherwise a restart could make it take back its word.
+    /// Whether the member may send its status, acknowledgements and replies. False while a restart could make it forget them.
     pub fn covers(&self, status: &Status) -> bool {
         !self.must_be_stored() || self.next_write(status).is_none()
     }

@@ -1,7 +1,7 @@
 //! Which replies may leave a leader.
 //!
-//! A *tenure* is a time in which the node leads and has a majority. Its replies wait at [`barriers`](super::barriers). A command whose
-//! tenure ends before its commit may or may not count, so its reply never leaves.
+//! A *tenure* is a time in which the node leads and has a majority. Its replies wait at [`barriers`](super::barriers). A command
+//! whose tenure ends before its commit may or may not survive, so its reply never leaves.
 
 use super::barriers::{Barriers, Watermark};
 use super::lease::agreed_round;
@@ -14,13 +14,13 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Tenure(pub u32);
 
-/// `W` waits for a majority.
+/// The current tenure and its barriers. `W` is the caller's token for replies that wait for a majority.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Tenures<W> {
     current: Tenure,
     /// `None`: the node does not lead.
     term: Option<u64>,
-    /// `None` stands for a heartbeat, which shows whether an idle leader has a majority.
+    /// A waiter that is `None` is a heartbeat, which shows whether an idle leader has a majority.
     barriers: Barriers<Option<W>>,
     /// A barrier of this tenure was passed.
     is_confirmed: bool,
@@ -120,7 +120,7 @@ impl<W> Tenures<W> {
         self.term.is_some() && known != Some(slots)
     }
 
-    /// `end`: the end of the stream.
+    /// Records the shard's new slots, which later barriers wait for. `end`: the end of the stream.
     pub fn change_slots(&mut self, slots: Arc<str>, end: Offset) {
         self.new_slots = Some((slots, end));
         self.slot_changes += 1;
@@ -130,8 +130,8 @@ impl<W> Tenures<W> {
         self.new_slots = None;
     }
 
-    /// The slots go into the roster after the stream before them is committed: a successor that gets a slot has its keys. True if they
-    /// are committed now.
+    /// Puts the new slots into the roster once the stream before their change is committed, so that a successor that gets a slot
+    /// also has its keys. Returns true if the slots are committed now.
     pub fn commit_slots(&mut self, member: &mut Member, storage: &Storage) -> bool {
         let Some((slots, _)) = self.new_slots.as_ref().filter(|(_, end)| member.commit() >= Some(*end)) else { return false };
         if member.status().roster.slots != *slots {

@@ -24,7 +24,7 @@ const SEATS_MAX: u64 = 5;
 /// A roster with a member that is being replaced, and a sender without a seat.
 const REPORTED_MAX: u64 = SEATS_MAX + 2;
 const NAME_BYTES_MAX: usize = 255;
-/// Leaves room to count on.
+/// The limit for numbers in a message, low enough that incrementing one cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,11 +32,11 @@ pub struct Message {
     /// The id of the sender's shard; `-` outside a cluster.
     pub shard: String,
     pub address: Address,
-    /// The sender knows of a leader or a winner that is getting on, so an election would only disturb.
+    /// The sender knows of a leader, or of an election's winner that is making progress, so an election would only disturb.
     pub has_leader: bool,
     /// FAILOVER: the leader asks this member to take over.
     pub successor: Option<MemberId>,
-    /// For INFO.
+    /// The sender's commit offset; 0 unless it leads. INFO shows it, and a follower compares its own offset with it.
     pub commit: Offset,
     pub status: Status,
     /// See [`Tracker::report`](super::progress::Tracker::report). Empty in the first form.

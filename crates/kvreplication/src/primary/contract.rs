@@ -22,7 +22,7 @@ pub struct Config {
     pub hard_bytes: u64,
     pub soft_bytes: u64,
     pub soft_s: u64,
-    /// The stream for replicas that are far behind goes to a file, and then counts against no limit on memory.
+    /// The stream for replicas that are far behind is written to a file, where it does not count against any memory limit.
     pub spills: bool,
     /// There are save points (`save`): a snapshot on disk is finished even if no replica waits for it any more.
     pub has_save_points: bool,
@@ -76,7 +76,8 @@ pub enum OtherSave {
 /// An event. Events for a replica that is not attached, or no longer attached, are ignored.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// The bytes by which the stream in memory may grow or, if negative, must shrink. It may always have `bytes_min`.
+    /// The stream's memory budget. The stream may grow by `room` bytes, or must shrink if that is negative. It may always use
+    /// `bytes_min`.
     Memory {
         room: i64,
         bytes_min: u64,
@@ -104,12 +105,12 @@ pub enum Input<'a> {
     SnapshotBegun {
         at: Offset,
     },
-    /// More bytes of a streamed snapshot. They count against no limit, so they are to wait for
-    /// [`Primary::wants_chunk`](super::Primary::wants_chunk).
+    /// More bytes of a streamed snapshot. They count against no limit, so the caller must send them only while
+    /// [`Primary::wants_chunk`](super::Primary::wants_chunk) holds.
     SnapshotChunk(Vec<u8>),
-    /// Its next bytes, whether the replicas have room or not: in this part of a file, or in memory, where they count against
-    /// `client-output-buffer-limit replica`.
+    /// More bytes of a streamed snapshot, whether the replicas have room or not. They are in this range of a file.
     SnapshotSpooled(Range<u64>),
+    /// Like `SnapshotSpooled`, but the bytes are in memory, where they count against `client-output-buffer-limit replica`.
     SnapshotBuffered(Vec<u8>),
     /// The snapshot is complete.
     SnapshotDone {
@@ -126,7 +127,7 @@ pub enum Input<'a> {
     Tick,
 }
 
-/// What the caller is to do, in this order.
+/// An action for the caller, which must carry out the outputs in their order.
 #[derive(Debug)]
 pub enum Output {
     /// Send these bytes to a replica, after all earlier output for it.
@@ -147,7 +148,7 @@ pub enum Output {
         at: u64,
         chunks: Vec<Chunk>,
     },
-    /// Like [`Output::SendFile`], from the latest of those files.
+    /// Like [`Output::SendFile`], but from the latest file that [`Output::Spill`] has written.
     SendSpilled {
         to: ReplicaId,
         range: Range<u64>,

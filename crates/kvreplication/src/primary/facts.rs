@@ -20,7 +20,7 @@ pub struct ReplicaFacts {
     pub lag_s: i64,
     /// The replica has the data set and receives the stream. ROLE shows only such replicas.
     pub is_online: bool,
-    /// The commands that the replica has reported as failed.
+    /// The number of commands that the replica has reported as failed.
     pub skipped_writes: u64,
     /// `None`: it has not acknowledged as a member of a group.
     pub member: Option<MemberId>,
@@ -51,14 +51,14 @@ impl Primary {
     }
 
     /// The cluster id of a replica that has acknowledged this offset, for SHUTDOWN FAILOVER. An error says why there is none.
-    pub fn successor(&self, place: Offset) -> Result<&str, &'static str> {
-        // Such a replica would get the order too, and fail on it.
+    pub fn successor(&self, offset: Offset) -> Result<&str, &'static str> {
+        // The failover command travels in the stream, so a replica that does not know it would get it too, and fail on it.
         if self.online().any(|replica| replica.about.cluster_node_id.is_none()) {
             return Err("a replica is neither kvcore nor Valkey 9");
         }
         let ready = self
             .online()
-            .filter(|replica| replica.has_acked(place) && replica.skipped_writes == 0)
+            .filter(|replica| replica.has_acked(offset) && replica.skipped_writes == 0)
             .min_by_key(|replica| replica.vouched.is_none());
         ready.and_then(|replica| replica.about.cluster_node_id.as_deref()).ok_or("no replica has all writes")
     }
@@ -69,21 +69,21 @@ impl Primary {
     }
 
     /// How many replicas have acknowledged this offset, for WAIT.
-    pub fn acked_by(&self, place: Offset) -> usize {
-        self.online().filter(|replica| replica.has_acked(place)).count()
+    pub fn acked_by(&self, offset: Offset) -> usize {
+        self.online().filter(|replica| replica.has_acked(offset)).count()
     }
 
     /// How many replicas have the stream on their disks up to this offset, for WAITAOF.
-    pub fn on_disk_of(&self, place: Offset) -> usize {
-        self.online().filter(|replica| replica.acked_on_disk.is_some_and(|on_disk| on_disk >= place)).count()
+    pub fn on_disk_of(&self, offset: Offset) -> usize {
+        self.online().filter(|replica| replica.acked_on_disk.is_some_and(|on_disk| on_disk >= offset)).count()
     }
 
     /// The number of replicas, and a log line for each one that has not acknowledged this offset.
-    pub fn lagging(&self, place: Offset, now: i64) -> (usize, Vec<String>) {
+    pub fn lagging(&self, offset: Offset, now: i64) -> (usize, Vec<String>) {
         let shown = self.replicas.iter().filter_map(|(_, replica)| Some((replica, replica.state_name()?)));
-        let behind = shown.clone().filter(|(replica, _)| replica.acked < place);
+        let behind = shown.clone().filter(|(replica, _)| replica.acked < offset);
         let line = |(replica, state): (&Replica, &str)| {
-            let (bytes, lag_s) = (place.since(replica.acked), replica.lag_s(now));
+            let (bytes, lag_s) = (offset.since(replica.acked), replica.lag_s(now));
             format!("Lagging replica {} reported offset {bytes} behind master, lag={lag_s}, state={state}.", replica.name())
         };
         (shown.count(), behind.map(line).collect())
@@ -95,7 +95,8 @@ impl Primary {
         following.peek().is_some() && following.all(|(_, replica)| replica.about.reads_any_dialect)
     }
 
-    /// Whether any following replica gives no hint of Redis 8, and whether any gives one. `None` if all are kvcore.
+    /// Among the replicas that follow the stream and are not kvcore: whether one does not look like Redis 8, and whether one
+    /// does. `None`: there is no such replica.
     pub fn redis_releases(&self) -> Option<[bool; 2]> {
         let others =
             self.replicas.iter().map(|(_, replica)| &replica.about).filter(|about| !about.rdb_only && !about.reads_any_dialect);

@@ -76,7 +76,7 @@ impl Primary {
             *other_id != id && other.state == State::WaitsForEnd && has_stream
         })?;
         let knows_as_much = about.eof >= other.about.eof && about.psync2 >= other.about.psync2;
-        (knows_as_much && about.contents == other.contents()).then_some(other.place)
+        (knows_as_much && about.contents == other.contents()).then_some(other.emitted)
     }
 
     fn order(&mut self, contents: Contents, all_know_eof: bool, out: &mut Vec<Output>) {
@@ -144,7 +144,7 @@ impl Primary {
         let reply = format!("+FULLRESYNC {} {cut}\r\n", self.history.id());
         let Some(replica) = self.find(id) else { return };
         replica.state = State::WaitsForEnd;
-        replica.place = cut;
+        replica.emitted = cut;
         if !replica.is_old {
             self.send(now, id, reply.into_bytes(), out);
         }
@@ -176,7 +176,7 @@ impl Primary {
         }
     }
 
-    /// The replicas of a streamed snapshot that goes on without waiting for them.
+    /// Notes that the streamed snapshot no longer waits for its replicas, and returns those replicas.
     fn left_behind(&mut self) -> impl Iterator<Item = &mut (ReplicaId, super::Replica)> {
         if let Snapshot::Streamed { is_ahead, .. } = &mut self.snapshot {
             *is_ahead = true;

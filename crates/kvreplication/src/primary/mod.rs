@@ -61,7 +61,7 @@ pub struct Primary {
     /// No PINGs are sent: the node is shutting down, and its last RDB file records the current offset. A PING would put the
     /// replicas ahead of the file, so they could not resync partially after the restart.
     pub is_ending: bool,
-    /// What turns `now`, which is never stepped, into milliseconds since 1970 for the [`timeline`].
+    /// Added to `now`, which is steady, this gives milliseconds since 1970 for the [`timeline`].
     pub wall_offset_ms: i64,
     /// All of the node's data was written by clients of this process.
     pub started_empty: bool,
@@ -70,7 +70,7 @@ pub struct Primary {
     served_ids: VecDeque<ReplId>,
     /// `None`: there has been no replica yet, or not for `repl-backlog-ttl`. The shards' commands are not counted then.
     backlog: Option<Backlog>,
-    /// `None`: the backlog is new, or there is none.
+    /// The times of the stream's writes. `None`: the backlog is new, or there is none.
     timeline: Option<timeline::Timeline>,
     spill: spill::Spill,
     /// In the order of their arrival.
@@ -87,7 +87,8 @@ pub struct Primary {
     cron_loops: u64,
     new_id: NewId,
 
-    /// The longest append that a replica has yet to get. It may exceed the budget: no replica could have kept up with it.
+    /// The offsets of the longest single append that some replica has not been sent yet. Replicas may be this much further behind
+    /// than the memory budget allows, because none could have kept up with that append.
     burst: Range<Offset>,
     /// See [`Primary::begin_round`].
     round: u64,
@@ -231,7 +232,7 @@ impl Primary {
         }
     }
 
-    /// Asks the members whether they still follow this node. Returns the number that their answers will have.
+    /// Asks the members whether they still follow this node. Returns the round's number, which their acknowledgements will carry.
     pub fn begin_round(&mut self, now: i64, out: &mut Vec<Output>) -> u64 {
         self.round += 1;
         self.pump_all(now, out);
@@ -253,7 +254,7 @@ impl Primary {
         self.trim();
     }
 
-    /// The node starts as a primary with a data set whose RDB file names this place.
+    /// The node starts as a primary with a data set whose RDB file names this position.
     pub fn restore(&mut self, now: i64, stored: Position, out: &mut Vec<Output>) {
         self.history.restore_as_primary(stored);
         self.backlog = None;
@@ -262,7 +263,7 @@ impl Primary {
         self.need_backlog(out);
     }
 
-    /// After [`Primary::restore`]: the stream's last bytes, for replicas that have missed them.
+    /// Fills the backlog with the stream's last bytes, for replicas that have missed them. Call this after [`Primary::restore`].
     pub fn restore_backlog(&mut self, recent: &[u8]) {
         let mut backlog = Backlog::new(self.config.repl_backlog_size, Offset(self.history.offset().0 - recent.len() as u64));
         backlog.append(recent);
@@ -327,7 +328,7 @@ impl Primary {
         self.adopt(id, Offset(0), out);
     }
 
-    /// The node starts as a replica with a data set whose RDB file names this place.
+    /// The node starts as a replica with a data set whose RDB file names this position.
     pub fn restore_as_replica(&mut self, stored: Position) {
         self.history.restore_as_replica(stored);
         self.timeline = None;
@@ -374,7 +375,7 @@ impl Primary {
         let is_old = request == SyncRequest::Sync;
         if let SyncRequest::Psync { id: history, offset, .. } = request {
             match self.may_continue(&history, offset, &about, out) {
-                Some(place) => return self.continue_from(now, id, about, place, out),
+                Some(from) => return self.continue_from(now, id, about, from, out),
                 None if about.is_archiver && !about.rdb_only => {
                     return self.continue_from(now, id, about, self.history.offset(), out);
                 }
@@ -444,9 +445,9 @@ impl Primary {
             log(out, Level::Notice, why);
             return None;
         }
-        let place = requested.checked_sub(1).and_then(|place| u64::try_from(place).ok()).map(Offset);
-        let place = place.filter(|place| self.backlog.as_ref().is_some_and(|backlog| backlog.covers(*place)));
-        if place.is_none() {
+        let offset = requested.checked_sub(1).and_then(|offset| u64::try_from(offset).ok()).map(Offset);
+        let offset = offset.filter(|offset| self.backlog.as_ref().is_some_and(|backlog| backlog.covers(*offset)));
+        if offset.is_none() {
             let what = format!("Unable to partial resync with replica {name} for lack of backlog");
             log(out, Level::Notice, format!("{what} (Replica request was: {requested})."));
             if requested > signed(self.history.offset().0) {
@@ -454,27 +455,27 @@ impl Primary {
                 log(out, Level::Warning, format!("Warning: replica {name} {what}"));
             }
         }
-        place
+        offset
     }
 
-    fn continue_from(&mut self, now: i64, id: ReplicaId, about: About, place: Offset, out: &mut Vec<Output>) {
+    fn continue_from(&mut self, now: i64, id: ReplicaId, about: About, offset: Offset, out: &mut Vec<Output>) {
         let reply = match self.history.id() {
-            id if about.is_archiver => format!("+CONTINUE {id} {place}\r\n"),
+            id if about.is_archiver => format!("+CONTINUE {id} {offset}\r\n"),
             id if about.psync2 => format!("+CONTINUE {id}\r\n"),
             _ => "+CONTINUE\r\n".to_owned(),
         };
-        let bytes = self.history.offset().since(place);
+        let bytes = self.history.offset().since(offset);
         let accepted = format!("Partial resynchronization request from {} accepted.", about.name());
         let is_replica = !about.is_archiver;
         let mut replica = Replica::new(about, false, State::Online { until_ack: false }, now);
-        replica.place = place;
+        replica.emitted = offset;
         self.replicas.push((id, replica));
         self.counts.sync_partial_ok += 1;
         if is_replica {
             self.note_served();
         }
         self.send(now, id, reply.into_bytes(), out);
-        let from = place.next_byte();
+        let from = offset.next_byte();
         log(out, Level::Notice, format!("{accepted} Sending {bytes} bytes of backlog starting from offset {from}."));
         self.pump_all(now, out);
     }
@@ -524,26 +525,26 @@ impl Primary {
             if !matches!(replica.state, State::Online { until_ack: false }) {
                 continue;
             }
-            assert!(backlog.covers(self.spill.skip(replica.place)), "what a replica has to be sent is kept");
+            assert!(backlog.covers(self.spill.skip(replica.emitted)), "what a replica has to be sent is kept");
             if replica.in_flight < WINDOW_BYTES
-                && !backlog.covers(replica.place)
-                && let Some(spilled) = self.spill.range_from(replica.place)
+                && !backlog.covers(replica.emitted)
+                && let Some(spilled) = self.spill.range_from(replica.emitted)
             {
                 let bytes = (spilled.end - spilled.start).min(WINDOW_BYTES - replica.in_flight);
-                replica.place = replica.place.plus(bytes);
+                replica.emitted = replica.emitted.plus(bytes);
                 replica.gave_out(bytes, now);
                 out.push(Output::SendSpilled { to: *id, range: spilled.start..spilled.start + bytes });
             }
             while replica.in_flight < WINDOW_BYTES
-                && let Some(bytes) = backlog.chunk(replica.place, (WINDOW_BYTES - replica.in_flight) as usize)
+                && let Some(bytes) = backlog.chunk(replica.emitted, (WINDOW_BYTES - replica.in_flight) as usize)
             {
-                replica.place = replica.place.plus(bytes.len() as u64);
+                replica.emitted = replica.emitted.plus(bytes.len() as u64);
                 replica.gave_out(bytes.len() as u64, now);
                 out.push(Output::Send { to: *id, bytes });
             }
             if replica.vouched.is_some()
                 && replica.round < self.round
-                && replica.place == backlog.end()
+                && replica.emitted == backlog.end()
                 && replica.in_flight < WINDOW_BYTES
             {
                 let bytes = format!(":{}\r\n", self.round).into_bytes();
@@ -575,7 +576,7 @@ impl Primary {
         self.replicas
             .iter()
             .filter(|(_, replica)| replica.needs_stream())
-            .map(|(_, replica)| self.spill.skip(replica.place))
+            .map(|(_, replica)| self.spill.skip(replica.emitted))
             .min()
     }
 
@@ -685,9 +686,10 @@ impl Primary {
     }
 }
 
-/// The bytes in memory that a replica has not taken, of a stream that ends at `end`.
+/// The bytes that are kept in memory because this replica's connection has not accepted them yet. `end`: the end of the stream.
 fn waiting_bytes(replica: &Replica, spill: &spill::Spill, end: Offset) -> u64 {
-    replica.buffered + if replica.needs_stream() { end.since(spill.skip(replica.place)) + replica.stream_in_flight() } else { 0 }
+    replica.buffered
+        + if replica.needs_stream() { end.since(spill.skip(replica.emitted)) + replica.stream_in_flight() } else { 0 }
 }
 
 fn log(out: &mut Vec<Output>, level: Level, message: String) {

@@ -32,10 +32,10 @@ pub(super) struct Replica {
     pub is_old: bool,
     pub state: State,
     /// The offset up to which the stream has been emitted for this replica.
-    pub place: Offset,
+    pub emitted: Offset,
     /// Bytes emitted for this replica but not yet written to its connection.
     pub in_flight: u64,
-    /// The last bytes of `in_flight` that are of a snapshot, and in memory for this replica's sake.
+    /// How many of the last bytes of `in_flight` belong to a snapshot and are buffered in memory for this replica.
     pub buffered: u64,
     /// The time since which none of the bytes in flight could be written; `None`: nothing is in flight.
     pub stuck_since: Option<i64>,
@@ -45,13 +45,13 @@ pub(super) struct Replica {
     pub acked: Offset,
     /// The offset that it has acknowledged as being on its disk (`FACK`, Redis 7.2); `None`: never.
     pub acked_on_disk: Option<Offset>,
-    /// The commands that it has reported as failed.
+    /// The number of commands that the replica has reported as failed.
     pub skipped_writes: u64,
     /// When the replica's output began to exceed the soft limit; `None`: it is within the limit.
     pub soft_since: Option<i64>,
-    /// Its last acknowledgement as a member, with the last round that it had got.
+    /// The replica's last acknowledgement as a member of a group, with the round that it answered. `None`: it has sent none.
     pub vouched: Option<(member::Ack, u64)>,
-    /// The last round that it was sent.
+    /// The last round that was sent to the replica.
     pub round: u64,
     pub input: Input,
 }
@@ -157,7 +157,7 @@ impl Replica {
             about,
             is_old,
             state,
-            place: Offset(0),
+            emitted: Offset(0),
             in_flight: 0,
             buffered: 0,
             stuck_since: None,
@@ -180,7 +180,7 @@ impl Replica {
         self.about.name()
     }
 
-    /// Whether the backlog has to keep the stream from `place` on for this replica.
+    /// Whether the backlog has to keep the stream from `emitted` on for this replica.
     pub(crate) fn needs_stream(&self) -> bool {
         let begun = matches!(self.state, State::WaitsForEnd | State::File { .. } | State::Online { .. });
         begun && !self.about.rdb_only
@@ -190,9 +190,10 @@ impl Replica {
         matches!(self.state, State::Online { .. })
     }
 
-    /// Whether the replica has confirmed that it has the data up to `place`. One that is still loading has not, even at offset 0.
-    pub(crate) fn has_acked(&self, place: Offset) -> bool {
-        self.input.has_acked && self.acked >= place
+    /// Whether the replica has confirmed that it has the data up to `offset`. One that is still loading has not, even at offset
+    /// 0.
+    pub(crate) fn has_acked(&self, offset: Offset) -> bool {
+        self.input.has_acked && self.acked >= offset
     }
 
     /// The state's name in INFO; `None`: INFO does not show the replica.

@@ -38,7 +38,7 @@ pub struct About {
 /// What a replica wants its snapshot to hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// What it leaves out (`rdb-filter-only`).
+    /// The parts that the snapshot leaves out (`rdb-filter-only`).
     pub without_data: bool,
     pub without_functions: bool,
     pub dialect: Dialect,
@@ -58,10 +58,11 @@ pub const ANY_DIALECT: &str = "any-dialect";
 
 /// The `capa` by which a replica declines a full synchronization with a primary that has lost their common history.
 pub const KEEPS_DATA: &str = "keeps-data";
-/// The reply to its PSYNC in that case.
+/// The reply to the PSYNC of a replica with [`KEEPS_DATA`], from a primary that has lost their common history.
 pub const NO_HISTORY: &str = "-NOHISTORY This master has started without data, and has never had that of the replica";
 
-/// The `capa` of a node with `replication-commit majority`. It checks for itself whose history it takes, and clients may wait for it.
+/// The `capa` of a node with `replication-commit majority`. Such a replica checks by itself which history it accepts, and
+/// clients' replies may be waiting for its acknowledgement.
 pub const MEMBER: &str = "member";
 
 /// The `capa` of `kvcore --archive`. It gets the stream, but is no replica: nothing lists it, counts it or waits for it. Its PSYNC is

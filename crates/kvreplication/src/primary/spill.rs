@@ -13,7 +13,8 @@ use super::{Level, Output, Primary, log};
 use crate::history::Offset;
 use std::ops::Range;
 
-/// A write begins when replicas keep this part of their limit in memory. From twice that on, writers wait for it.
+/// A write to the file begins when the stream in memory exceeds the replicas' limit divided by this. From twice that amount on,
+/// clients' writes wait for the file.
 const BEGIN_PART: u64 = 4;
 const WRITE_BYTES_MAX: u64 = 4 << 20;
 /// The pause after a failed write.
@@ -35,27 +36,27 @@ struct Offsets {
 }
 
 impl Spill {
-    /// The part of the file that has the stream from `place` on.
-    pub(super) fn range_from(&self, place: Offset) -> Option<Range<u64>> {
-        let file = self.file.as_ref().filter(|file| (file.start..file.written).contains(&place))?;
-        Some(place.since(file.start)..file.written.since(file.start))
+    /// The part of the file that has the stream from `offset` on.
+    pub(super) fn range_from(&self, offset: Offset) -> Option<Range<u64>> {
+        let file = self.file.as_ref().filter(|file| (file.start..file.written).contains(&offset))?;
+        Some(offset.since(file.start)..file.written.since(file.start))
     }
 
-    /// The offset from which a replica at `place` needs the backlog.
-    pub(super) fn skip(&self, place: Offset) -> Offset {
-        self.range_from(place).map_or(place, |range| place.plus(range.end - range.start))
+    /// The offset from which a replica at `offset` needs the backlog.
+    pub(super) fn skip(&self, offset: Offset) -> Offset {
+        self.range_from(offset).map_or(offset, |range| offset.plus(range.end - range.start))
     }
 }
 
 impl Primary {
-    /// Whether clients' writes have to wait, as the file is behind them.
+    /// Whether clients' writes have to wait until the file has caught up with the stream.
     pub fn awaits_spill(&self) -> bool {
         self.spill.holds_writers
     }
 
     /// Begins a write if one is due. `bytes_max`: how much of the stream the memory has room for.
     pub(super) fn spill_stream(&mut self, now: i64, bytes_max: u64, out: &mut Vec<Output>) {
-        // Writers may have to wait for the file, which an archiver is not worth.
+        // Clients' writes may have to wait for the file, so an archiver alone gets none.
         let spills = self.config.spills && self.replica_count() > 0;
         let (Some(backlog), Some(needed), true) = (&self.backlog, self.needed(), spills) else { return };
         let limits = [self.config.hard_bytes, self.config.soft_bytes].into_iter().filter(|bytes| *bytes > 0);
@@ -103,8 +104,8 @@ impl Primary {
     }
 
     pub(super) fn end_unneeded_spill(&mut self) {
-        let mut places = self.replicas.iter().filter(|(_, replica)| replica.needs_stream()).map(|(_, replica)| replica.place);
-        if self.spill.file.take_if(|file| !places.any(|place| (file.start..file.given).contains(&place))).is_some() {
+        let mut offsets = self.replicas.iter().filter(|(_, replica)| replica.needs_stream()).map(|(_, replica)| replica.emitted);
+        if self.spill.file.take_if(|file| !offsets.any(|offset| (file.start..file.given).contains(&offset))).is_some() {
             self.spill.holds_writers = false;
         }
     }

@@ -1,8 +1,8 @@
 //! Which part of the stream was written in which second, for an archiver. The stream has no times, and an archiver that catches up
 //! cannot take them from its own clock.
 //!
-//! A replica notes when its primary's commands arrive, so the timeline goes on after a promotion. An error there is always a later
-//! second, and a restore to a moment then has fewer writes, never more.
+//! A replica notes when its primary's commands arrive, so the timeline goes on after a promotion. A replica's time for a write
+//! can only be too late, so a restore to a point in time then has fewer writes, never more.
 //!
 //! A step of the clock begins the timeline anew. So the seconds that it skips have no position, and later writes get the new time.
 
@@ -33,12 +33,12 @@ pub struct Period {
 }
 
 pub(super) struct Timeline {
-    /// The writes up to this mark are not told apart.
+    /// The start of the timeline: the seconds of the writes up to this mark are not known.
     oldest: Mark,
     marks: VecDeque<Mark>,
     /// The latest second seen. It stays if the clock goes back, so that a period that was reported does not change.
     second: i64,
-    /// [`Primary::wall_offset_ms`] at its beginning.
+    /// The value of [`Primary::wall_offset_ms`] when the timeline began.
     wall_offset_ms: i64,
 }
 
@@ -60,7 +60,7 @@ impl Timeline {
         }
     }
 
-    /// `None`: no moment from `first` on is known, or has only writes up to `limit`.
+    /// See [`Primary::period`]. `now` is in milliseconds since 1970.
     fn period(&mut self, now: i64, first: i64, limit: Offset) -> Option<Period> {
         self.second = self.second.max(now / 1000);
         let first = first.max(self.oldest.second + 1);
@@ -79,12 +79,12 @@ impl Primary {
         self.timeline(now)?.period(wall_ms, first, limit)
     }
 
-    /// No write so far has a later second.
+    /// The current second in Unix time, or the latest second that the timeline has seen if the clock has gone back.
     pub fn second(&mut self, now: i64) -> i64 {
         self.timeline(now).map_or(0, |timeline| timeline.second).max((now + self.wall_offset_ms) / 1000)
     }
 
-    /// It begins with the backlog.
+    /// Returns the timeline, and begins a new one if there is none or the clock has stepped. `None`: there is no backlog.
     pub(super) fn timeline(&mut self, now: i64) -> Option<&mut Timeline> {
         let end = self.backlog.as_ref()?.end();
         let wall_offset_ms = self.wall_offset_ms;

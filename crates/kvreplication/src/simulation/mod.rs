@@ -329,15 +329,15 @@ impl World {
             if before < end && backlog.covers(before) {
                 let known = self.bytes.entry(id).or_default();
                 known.resize(known.len().max(end.0 as usize), None);
-                for (place, byte) in (before.0 as usize..).zip(backlog.since(before).flatten()) {
-                    let seen = known[place].get_or_insert(*byte);
-                    assert_eq!(seen, byte, "host {at}: byte {place} of {id}");
+                for (position, byte) in (before.0 as usize..).zip(backlog.since(before).flatten()) {
+                    let seen = known[position].get_or_insert(*byte);
+                    assert_eq!(seen, byte, "host {at}: byte {position} of {id}");
                 }
             }
         }
-        if let Some(place) = host.place() {
-            let data = self.data.entry(place).or_insert_with(|| host.data.clone());
-            assert_eq!(*data, host.data, "host {at} at {place:?}");
+        if let Some(position) = host.position() {
+            let data = self.data.entry(position).or_insert_with(|| host.data.clone());
+            assert_eq!(*data, host.data, "host {at} at {position:?}");
         }
     }
 

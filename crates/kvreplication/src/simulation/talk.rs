@@ -240,7 +240,7 @@ pub fn from_replicas(talk: &[u8], piece_bytes: usize) -> Verdict {
             Event::Other { what, more } => (what, more),
         };
         let words: Vec<&[u8]> = last.split(|byte| *byte == b' ').collect();
-        let place = if more & 1 == 0 { talk.node.offset() } else { Offset(u64::MAX >> (more & 63)) };
+        let position = if more & 1 == 0 { talk.node.offset() } else { Offset(u64::MAX >> (more & 63)) };
         let input = match what % 15 {
             0 => {
                 replica = ReplicaId((more % REPLICAS).into());
@@ -253,7 +253,7 @@ pub fn from_replicas(talk: &[u8], piece_bytes: usize) -> Verdict {
             }
             2 => {
                 let id = talk.node.primary().history().id().as_str().as_bytes().to_vec();
-                let request = SyncRequest::Psync { id, offset: place.next_byte().cast_signed(), failover: more & 2 != 0 };
+                let request = SyncRequest::Psync { id, offset: position.next_byte().cast_signed(), failover: more & 2 != 0 };
                 primary::Input::Sync { replica, about: about.clone(), request }
             }
             3 => primary::Input::Sync {
@@ -261,7 +261,7 @@ pub fn from_replicas(talk: &[u8], piece_bytes: usize) -> Verdict {
                 about: about.clone(),
                 request: SyncRequest::psync(&words).unwrap_or(SyncRequest::Sync),
             },
-            4 => primary::Input::SnapshotBegun { at: place },
+            4 => primary::Input::SnapshotBegun { at: position },
             5 => primary::Input::SnapshotChunk(vec![b'x'; more.into()]),
             6 => primary::Input::SnapshotDone { file_bytes: more.into() },
             7 => primary::Input::SnapshotFailed,

@@ -40,9 +40,9 @@ unsafe extern "C-unwind" fn match_(lua: *mut lua_State) -> c_int {
 /// The start index, from the third argument, which counts from 1, or from the end if negative.
 unsafe fn first_index(lua: *mut lua_State, len: usize) -> usize {
     // SAFETY: called by Lua.
-    let place = unsafe { luaL_optinteger(lua, 3, 1) };
-    let place = if place < 0 { place.saturating_add(len as lua_Integer + 1) } else { place };
-    (place.max(1) as usize - 1).min(len)
+    let position = unsafe { luaL_optinteger(lua, 3, 1) };
+    let position = if position < 0 { position.saturating_add(len as lua_Integer + 1) } else { position };
+    (position.max(1) as usize - 1).min(len)
 }
 
 /// Finds the first match. With `finds`, returns its position before the captures.
@@ -96,7 +96,7 @@ unsafe fn push_capture(lua: *mut lua_State, capture: Capture<'_>) {
     unsafe {
         match capture {
             Capture::Text(text) => push(lua, text),
-            Capture::Place(place) => lua_pushinteger(lua, place as lua_Integer),
+            Capture::Position(position) => lua_pushinteger(lua, position as lua_Integer),
         }
     }
 }

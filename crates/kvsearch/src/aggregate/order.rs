@@ -25,7 +25,7 @@ const MATCHES: u8 = 6;
 const MISSING: u8 = 0xFF;
 
 /// Where a row stands in a sort. Its rank breaks ties, in the direction of the last key as in Redis.
-pub(crate) fn place(keys: &[SortKey], row: &[Value], rank: &[u8], work: &mut Work) -> Result<OrderKey, Error> {
+pub(crate) fn order_key(keys: &[SortKey], row: &[Value], rank: &[u8], work: &mut Work) -> Result<OrderKey, Error> {
     let mut out = OrderKey::new();
     for key in keys {
         work.add(row[key.column].bytes())?;
@@ -110,9 +110,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn places_have_the_order_of_their_values(rows in prop::array::uniform2(("[\\x00\\x01a]{0,3}", -2..2i32))) {
+        fn order_keys_sort_as_their_values(rows in prop::array::uniform2(("[\\x00\\x01a]{0,3}", -2..2i32))) {
             let keys = [SortKey { column: 0, is_descending: true }, SortKey { column: 1, is_descending: false }];
-            let of = |(text, number): &(String, i32)| place(&keys, &[Value::text(text.as_bytes()), Value::Number((*number).into())], b"", &mut Work::default()).unwrap();
+            let of = |(text, number): &(String, i32)| order_key(&keys, &[Value::text(text.as_bytes()), Value::Number((*number).into())], b"", &mut Work::default()).unwrap();
             let [a, b] = &rows;
             prop_assert_eq!(of(a).cmp(&of(b)), b.0.cmp(&a.0).then(a.1.cmp(&b.1)));
         }

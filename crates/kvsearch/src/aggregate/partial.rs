@@ -42,7 +42,7 @@ pub(crate) struct Partial {
 /// The rows that a shard keeps in one [pass](super::passes).
 #[derive(Clone)]
 pub(super) struct Batch {
-    /// Earlier passes had the places up to this one.
+    /// Earlier passes had the order keys up to this one.
     pub after: OrderKey,
     /// So many rows are kept whatever their size.
     pub rows_min: usize,
@@ -110,7 +110,7 @@ impl Partial {
         }
     }
 
-    /// The place up to which no row is missing. `None`: none is.
+    /// The order key up to which no row is missing. `None`: none is.
     pub(super) fn horizon(&self) -> Option<&OrderKey> {
         self.rows.last_key().filter(|_| self.is_cut_short)
     }
@@ -121,12 +121,12 @@ impl Partial {
         if !run_steps(&stage.steps, row, work)? {
             return Ok(());
         }
-        let place = match &stage.end {
+        let order_key = match &stage.end {
             End::Group(_) if hit.is_some_and(|hit| hit.is_deferred(|| false)) => return Ok(()),
             End::Group(grouping) => return self.groups.add(grouping, row, rank, work),
-            End::Sort { keys, .. } => order::place(keys, row, rank, work)?,
+            End::Sort { keys, .. } => order::order_key(keys, row, rank, work)?,
         };
-        let is_kept = place > self.batch.after && self.rows.admits(&place);
+        let is_kept = order_key > self.batch.after && self.rows.admits(&order_key);
         if hit.is_some_and(|hit| hit.is_deferred(|| is_kept && load::needs_document(&self.pipeline.late_loads))) {
             return Ok(());
         }
@@ -136,7 +136,7 @@ impl Partial {
                 load::fill(&self.pipeline.late_loads, hit, self.pipeline.dialect, row, work)?;
             }
             let bytes = row_bytes(row);
-            self.rows.insert(place, std::mem::take(row), bytes);
+            self.rows.insert(order_key, std::mem::take(row), bytes);
             work.add(INSERT_WORK)?;
             while self.rows.bytes() > self.batch.bytes_max && self.rows.len() > self.batch.rows_min {
                 self.rows.shrink();
@@ -234,8 +234,8 @@ impl Transfer for Partial {
     }
 
     fn encode_item(&mut self, out: &mut Encoder) {
-        if let Some((place, row)) = self.rows.pop_first() {
-            encode_row(&row, out.bytes(&place));
+        if let Some((order_key, row)) = self.rows.pop_first() {
+            encode_row(&row, out.bytes(&order_key));
         } else if let Some((key, group)) = self.groups.by_key.pop_first() {
             encode_row(&group.values, out.bytes(&key));
             group.reductions.iter().for_each(|reduction| reduction.encode(out));

@@ -1,7 +1,7 @@
 //! An aggregation whose rows are fetched in passes, so that a cursor computes and holds a part of them at a time.
 //!
 //! Rows have a total order. A pass runs the query again, and each shard keeps its first rows behind the last pass. The merge takes
-//! them up to the first place at which a shard has stopped.
+//! them up to the first order key at which a shard has stopped.
 //!
 //! Without SORTBY, a pass reads about as many rows as all passes before it, which spreads the cost of running the query again.
 //! With SORTBY it reads all that fit, because a write can move a row across the border of two passes.
@@ -27,7 +27,7 @@ pub(crate) struct Pass {
     job: Job,
     query: Arc<Query>,
     pipeline: Arc<Pipeline>,
-    /// The place of the last row of earlier passes, and the number of their rows.
+    /// The order key of the last row of earlier passes, and the number of their rows.
     after: OrderKey,
     taken: usize,
     /// The number that replies start with; `None` until it is counted.

@@ -40,7 +40,7 @@ pub(super) enum RowStep {
 }
 
 pub(super) enum End {
-    /// Passes on the rows whose places are in the window.
+    /// Passes on the rows whose positions are in the window.
     Sort {
         keys: Vec<SortKey>,
         window: Range<usize>,

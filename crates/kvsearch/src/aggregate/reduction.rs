@@ -1,7 +1,7 @@
 //! What a reducer remembers of a group's rows. The reductions of two shards merge to that of all their rows.
 
 use super::best::Best;
-use super::order::{OrderKey, identity, place};
+use super::order::{OrderKey, identity, order_key};
 use super::reducer::{Collect, Reducer};
 use super::sum::{Sum, deviation};
 use crate::budget::Budget;
@@ -180,12 +180,12 @@ fn entry(
 ) -> Result<Option<(OrderKey, Value)>, Error> {
     let hashed = |bytes: &[u8]| OrderKey::from(xxh3_64(bytes).to_be_bytes());
     Ok(Some(match (reducer, value) {
-        (Reducer::FirstValue(_, by), _) => (place(by.as_slice(), row, rank, work)?, value.clone()),
+        (Reducer::FirstValue(_, by), _) => (order_key(by.as_slice(), row, rank, work)?, value.clone()),
         (Reducer::Collect(collect), _) => {
             let fields = collect.fields.iter().map(|(name, column)| (name, &row[*column]));
             work.add(fields.clone().map(|(name, value)| name.len() + value.bytes()).sum())?;
             let present = fields.filter(|(_, value)| !value.is_missing()).map(|(name, value)| (name.clone(), value.clone()));
-            (place(&collect.keys, row, rank, work)?, Value::Map(present.collect()))
+            (order_key(&collect.keys, row, rank, work)?, Value::Map(present.collect()))
         }
         (_, Value::Missing) => return Ok(None),
         (Reducer::CountDistinct(_), _) => (identity([value]), Value::Null),

@@ -203,8 +203,8 @@ impl Text {
 
     /// Asks for all occurrences of a short text, and for the first steps of a binary search in a long one.
     pub fn prefetch(&self) {
-        let places = self.occurrences.iter().step_by(8.max(self.len() / 8)).chain(self.occurrences.last());
-        places.for_each(|occurrence| kvshard::table::prefetch(std::ptr::from_ref(occurrence).cast()));
+        let samples = self.occurrences.iter().step_by(8.max(self.len() / 8)).chain(self.occurrences.last());
+        samples.for_each(|occurrence| kvshard::table::prefetch(std::ptr::from_ref(occurrence).cast()));
     }
 
     /// The occurrences of a term, by position.

@@ -28,7 +28,7 @@ pub(super) struct Foreign {
 }
 
 struct Progress {
-    /// The slots that are still to be scanned, and the place in the first.
+    /// The slots that are still to be scanned, and the position in the first.
     slots: RoaringBitmap,
     cursor: Option<Cursor>,
     /// The changes up to this version are noted.

@@ -1,4 +1,4 @@
-//! A parsed query. Its nodes are in one list, so that a shard can remember its place between slices.
+//! A parsed query. Its nodes are in one list, so that a shard can remember its position between slices.
 
 use super::options::Scorer;
 use crate::index::{FieldMask, text_fields};

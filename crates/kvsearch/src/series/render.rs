@@ -116,11 +116,11 @@ impl Rendering {
 
     /// Writes one row, or ends the group.
     fn write_reduced(&mut self, reducer: Aggregator, range: &RangeQuery) {
-        let Some((place, accumulator)) = self.group.rows.pop_first() else { return self.group = SeriesGroup::default() };
+        let Some((order_key, accumulator)) = self.group.rows.pop_first() else { return self.group = SeriesGroup::default() };
         let empty = if matches!(reducer, Aggregator::Count | Aggregator::CountNan) { 0.0 } else { f64::NAN };
         write_row(
             &mut self.job.reply(&mut self.out),
-            if range.is_reverse { !place } else { place },
+            if range.is_reverse { !order_key } else { order_key },
             &[accumulator.result().unwrap_or(empty)],
         );
     }

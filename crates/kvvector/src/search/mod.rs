@@ -174,7 +174,8 @@ impl Search {
         let (Some(graph), Some(ef @ ..=EF_MAX), ..=EF_MAX) = (&slice.index.graph, self.ef, k) else { return Phase::Scan(0) };
         // The documents of a filter may all be in this shard.
         let ef = if slice.scope.filter.is_some() { ef.max(k) } else { ef };
-        // The descent costs about as much as 16 places in the beam. To fill the beam, a walk passes the nodes outside the filter too.
+        // The descent costs about as much as 16 entries in the beam. To fill the beam, a walk passes the nodes outside the filter
+        // too.
         let (descent, candidates) = (16 * graph.parameters().m, slice.candidates());
         let expected = descent + ef * graph.parameters().m * slice.index.len() / candidates.max(1);
         if (self.walked + expected + slice.index.backlog()) * SCAN_SPEEDUP >= candidates {

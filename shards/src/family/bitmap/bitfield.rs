@@ -327,7 +327,7 @@ impl Field {
     }
 
     /// The range of bytes that hold the field, and the number of bits after it in the last byte.
-    fn place(self) -> (usize, usize, usize) {
+    fn span(self) -> (usize, usize, usize) {
         let end = self.offset + self.bits as usize;
         let last = (end - 1) / 8;
         (self.offset / 8, last, (last + 1) * 8 - end)
@@ -335,14 +335,14 @@ impl Field {
 
     /// Reads the field. Bits after the end of `bytes` are zero.
     fn read(self, bytes: &[u8]) -> i64 {
-        let (first, last, shift) = self.place();
+        let (first, last, shift) = self.span();
         let at = |index: usize| u128::from(bytes.get(index).copied().unwrap_or(0));
         let raw = (first..=last).fold(0, |raw, index| raw << 8 | at(index)) >> shift;
         self.wrap(raw as i64)
     }
 
     fn write(self, bytes: &mut [u8], value: i64) {
-        let (first, last, shift) = self.place();
+        let (first, last, shift) = self.span();
         let (mask, value) = (u128::from(self.mask()) << shift, u128::from(value as u64 & self.mask()) << shift);
         let old = bytes[first..=last].iter().fold(0, |raw, &byte| raw << 8 | u128::from(byte));
         let mut raw = old & !mask | value;

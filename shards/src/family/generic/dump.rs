@@ -244,7 +244,7 @@ fn give_stream_as_commands(x: &mut Exec<'_>, key: &Key<'_>) {
     for command in commands.iter() {
         let args = command.args(&mut ranges);
         let words = Vec::from_iter(args.iter());
-        // The subcommands of XGROUP have their key in the same place.
+        // The subcommands of XGROUP have their key at the same position.
         if args.is(0, "xgroup") { x.effect_of(&XGROUP_CREATE.spec, &words) } else { x.effect(&words) }
     }
 }

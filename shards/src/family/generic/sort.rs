@@ -393,7 +393,7 @@ fn sort(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
                 keyed.select_nth_unstable_by(range.end, stable);
             }
             keyed[..range.end].sort_unstable_by(stable);
-            order.iter_mut().zip(keyed).for_each(|(place, (_, index))| *place = index);
+            order.iter_mut().zip(keyed).for_each(|(target, (_, index))| *target = index);
         }
     }
     let chosen = &order[range];

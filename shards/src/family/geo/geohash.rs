@@ -246,7 +246,7 @@ impl Cell {
         }
     }
 
-    /// The cell so many places to the east and to the north, around the edges of the map.
+    /// The cell so many cells to the east and to the north, around the edges of the map.
     fn moved(self, east: i32, north: i32) -> Self {
         let used = u64::MAX >> (64 - 2 * self.steps);
         // With the other coordinate's bits set, a carry or a borrow runs through them.
@@ -273,7 +273,7 @@ impl Cell {
     }
 }
 
-/// Puts the bits of a word into the even places.
+/// Puts the bits of a word into the even bit positions.
 fn spread(word: u32) -> u64 {
     let mut bits = u64::from(word);
     for (shift, mask) in [

@@ -18,7 +18,7 @@ use crate::value::sorted_set::{Direction, ScoreRange};
 /// The forms of the arguments, which depend on the command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Form {
-    /// GEORADIUS: the center and the radius stand at fixed places.
+    /// GEORADIUS: the center and the radius stand at fixed positions.
     Radius { storable: bool },
     /// GEORADIUSBYMEMBER
     RadiusByMember { storable: bool },

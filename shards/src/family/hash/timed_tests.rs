@@ -77,7 +77,7 @@ fn conditions() {
 
 #[test]
 fn requests_in_a_wrong_form() {
-    const PLACE: &str = "-ERR Mandatory argument FIELDS is missing or not at the right position";
+    const MISPLACED: &str = "-ERR Mandatory argument FIELDS is missing or not at the right position";
     const NUMBER: &str = "-ERR Number of fields must be a positive integer";
     const MATCH: &str = "-ERR The `numfields` parameter must match the number of arguments";
     const NEGATIVE: &str = "-ERR invalid expire time, must be >= 0";
@@ -95,20 +95,20 @@ fn requests_in_a_wrong_form() {
         ("HPEXPIREAT h 70368744177664 FIELDS 1 a", "-ERR invalid expire time in 'hpexpireat' command"),
         ("HPEXPIREAT h 70368744177663 FIELDS 1 a", "*1 :1"),
         ("HEXPIRE h 9223372036854775807 FIELDS 1 a", "-ERR invalid expire time in 'hexpire' command"),
-        ("HEXPIRE h 10 NX XX FIELDS 1 a", PLACE),
-        ("HEXPIRE h 10 1 a b", PLACE),
+        ("HEXPIRE h 10 NX XX FIELDS 1 a", MISPLACED),
+        ("HEXPIRE h 10 1 a b", MISPLACED),
         ("HEXPIRE h 10 FIELDS 0 a", "-ERR Parameter `numFields` should be greater than 0"),
         ("HEXPIRE h 10 NX FIELDS 2 a", MATCH),
         ("HEXPIRE h 10 FIELDS 1 a b", MATCH),
-        ("HTTL h 1 a b", PLACE),
+        ("HTTL h 1 a b", MISPLACED),
         ("HTTL h FIELDS x a", NUMBER),
         ("HTTL h FIELDS 2 a", MATCH),
         ("HPERSIST h FIELDS -1 a", NUMBER),
-        ("HGETDEL h 1 a b", PLACE),
+        ("HGETDEL h 1 a b", MISPLACED),
         ("HGETDEL h FIELDS 0 a", NUMBER),
         ("HGETDEL h FIELDS 9223372036854775807 a", MATCH),
-        ("HGETEX h PXAT 1 1", PLACE),
-        ("HGETEX h PERSIST 1 FIELDS 1 a", PLACE),
+        ("HGETEX h PXAT 1 1", MISPLACED),
+        ("HGETEX h PERSIST 1 FIELDS 1 a", MISPLACED),
         ("HGETEX h FIELDS 9223372036854775808 a", NUMBER),
         ("HGETEX h EX x FIELDS 1 a", INTEGER),
         ("HGETEX h PX -1 FIELDS 1 a", NEGATIVE),

@@ -1,6 +1,6 @@
 //! PFDEBUG and PFSELFTEST: showing and testing the representation of HyperLogLogs.
 
-use super::estimate::{estimate, place};
+use super::estimate::{estimate, register_and_rank};
 use super::open_or_make;
 use super::sketch::{self, HEADER, Run, Runs};
 use crate::command::{AclCategory, Arg, ArgKind, Args, Command, Flags, Group, KeyAccess, KeySpec, Merge, Route, Spec};
@@ -102,7 +102,7 @@ fn pfselftest(x: &mut Exec<'_>, _: Args<'_>, r: &mut Reply<'_>) -> CommandResult
 fn test_registers(seed: u64) -> CommandResult {
     let mut dense = sketch::EMPTY.to_vec();
     sketch::make_dense(&mut dense)?;
-    let rank = |register: usize| (place(&(register as u64 ^ seed).to_le_bytes()).1 * 7) & 63;
+    let rank = |register: usize| (register_and_rank(&(register as u64 ^ seed).to_le_bytes()).1 * 7) & 63;
     for register in 0..REGISTERS {
         sketch::raise(&mut dense, register, rank(register), 0)?;
     }
@@ -122,7 +122,7 @@ fn test_counts(seed: u64, sparse_max: usize) -> CommandResult {
     sketch::make_dense(&mut dense)?;
     let mut checkpoint = 1;
     for added in 1..=TESTED_ELEMENTS {
-        let (register, rank) = place(&(added ^ seed).to_le_bytes());
+        let (register, rank) = register_and_rank(&(added ^ seed).to_le_bytes());
         sketch::raise(&mut dense, register, rank, sparse_max)?;
         sketch::raise(&mut sparse, register, rank, sparse_max)?;
         if added < checkpoint {

@@ -13,7 +13,7 @@ const RANK_BITS: u32 = 64 - REGISTER_BITS;
 const SEED: u64 = 0xADC8_3B19;
 
 /// The register of an element, and its rank: 1 to [`RANK_BITS`] + 1.
-pub(crate) fn place(element: &[u8]) -> (usize, u8) {
+pub(crate) fn register_and_rank(element: &[u8]) -> (usize, u8) {
     let hash = murmur_64a(element, SEED);
     let rest = hash >> REGISTER_BITS | 1 << RANK_BITS;
     ((hash as usize) & (REGISTERS - 1), rest.trailing_zeros() as u8 + 1)

@@ -16,7 +16,7 @@ use crate::keyspace::{Key, Value, ValueMut};
 use crate::reply::Reply;
 use crate::settings::NotifyFlags;
 use crate::vector::registers::{REGISTERS, Registers};
-use estimate::{Histogram, estimate, place};
+use estimate::{Histogram, estimate, register_and_rank};
 
 pub(crate) static COMMANDS: &[&ShardCommand] = &[&PFADD, &PFCOUNT, &PFMERGE, &debug::PFDEBUG, &debug::PFSELFTEST];
 
@@ -46,7 +46,7 @@ fn pfadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (value, made) = open_or_make(x, &key)?;
     let mut changes = u64::from(made);
     for element in a.from(2).iter() {
-        let (register, rank) = place(element);
+        let (register, rank) = register_and_rank(element);
         changes += u64::from(sketch::raise(value, register, rank, sparse_max)?);
     }
     if changes > 0 {

@@ -161,10 +161,10 @@ pub(crate) fn raise(value: &mut Vec<u8>, register: usize, rank: u8, sparse_max: 
 /// Raises every register to its rank in `registers`, none of which may be lower than the value's. The bytes are those that
 /// [`raise`] would give for one register after the other.
 pub(crate) fn raise_all(value: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Error> {
-    let (mut place, mut next) = (RunStart::start(), 0);
+    let (mut cursor, mut next) = (RunStart::start(), 0);
     while !is_dense(value) {
         let Some(zeros) = bits::find_other(Level::new(), &registers[next..], 0) else { return Ok(()) };
-        raise_sparse(value, &mut place, next + zeros, registers[next + zeros], sparse_max)?;
+        raise_sparse(value, &mut cursor, next + zeros, registers[next + zeros], sparse_max)?;
         next += zeros + 1;
     }
     pack(registers, value)
@@ -226,20 +226,21 @@ fn find_run(value: &[u8], before: &mut RunStart, register: usize) -> Option<(Run
     if Runs::new(&value[before.at..]).next().is_none_or(|run| register < before.first + run.len) {
         *before = RunStart::start();
     }
-    let mut place = *before;
+    let mut cursor = *before;
     loop {
-        let codes = value.get(place.at..).filter(|codes| !codes.is_empty())?;
-        if let Some((len, last_len)) = codes.first_chunk().and_then(eight_runs).filter(|(len, _)| place.first + len <= register) {
-            *before = RunStart { at: place.at + 7, first: place.first + len - last_len };
-            place = RunStart { at: place.at + 8, first: place.first + len };
+        let codes = value.get(cursor.at..).filter(|codes| !codes.is_empty())?;
+        if let Some((len, last_len)) = codes.first_chunk().and_then(eight_runs).filter(|(len, _)| cursor.first + len <= register)
+        {
+            *before = RunStart { at: cursor.at + 7, first: cursor.first + len - last_len };
+            cursor = RunStart { at: cursor.at + 8, first: cursor.first + len };
             continue;
         }
         for run in Runs::new(codes).take(8) {
-            if register < place.first + run.len {
-                return Some((place, run));
+            if register < cursor.first + run.len {
+                return Some((cursor, run));
             }
-            *before = place;
-            place = RunStart { at: place.at + run.size, first: place.first + run.len };
+            *before = cursor;
+            cursor = RunStart { at: cursor.at + run.size, first: cursor.first + run.len };
         }
     }
 }
@@ -365,8 +366,8 @@ mod tests {
         for run in Runs::new(&value[HEADER..]) {
             for register in [first, first + run.len - 1] {
                 let mut before = RunStart::start();
-                let (place, found) = find_run(&value, &mut before, register).unwrap();
-                assert_eq!((place.at, place.first, found, (before.at, before.first)), (at, first, run, last));
+                let (cursor, found) = find_run(&value, &mut before, register).unwrap();
+                assert_eq!((cursor.at, cursor.first, found, (before.at, before.first)), (at, first, run, last));
             }
             (last, at, first) = ((at, first), at + run.size, first + run.len);
         }

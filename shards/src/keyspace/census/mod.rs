@@ -75,8 +75,8 @@ impl Census {
     /// Returns the key that has left the largest ones.
     fn rank(&mut self, key: LargeKey) -> Option<LargeKey> {
         self.largest.retain(|other| other.name != key.name || other.db != key.db || key.name.is_cut());
-        let place = self.largest.partition_point(|other| other.tally.bytes >= key.tally.bytes);
-        self.largest.insert(place, key);
+        let position = self.largest.partition_point(|other| other.tally.bytes >= key.tally.bytes);
+        self.largest.insert(position, key);
         (self.largest.len() > LARGEST_KEYS).then(|| self.largest.remove(LARGEST_KEYS))
     }
 

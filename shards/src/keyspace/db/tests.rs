@@ -1,4 +1,4 @@
-//! Tests of a database and of the places of its keys.
+//! Tests of a database and of the hashes of its keys.
 
 use super::super::slot::SLOTS;
 use super::*;

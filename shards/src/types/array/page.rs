@@ -85,16 +85,16 @@ impl Page {
         self.find(*indexes.start()).unwrap_or_else(|at| at)..self.find(*indexes.end()).map_or_else(|at| at, |at| at + 1)
     }
 
-    /// Whether the page stays within its limits if a value of `value_bytes` is put at `place`.
-    pub(crate) fn fits(&self, place: Lookup, value_bytes: usize) -> bool {
-        let (count, replaced) = place.map_or((self.count() + 1, 0), |at| (self.count(), self.value(at).len()));
+    /// Whether the page stays within its limits if a value of `value_bytes` is put at `lookup`.
+    pub(crate) fn fits(&self, lookup: Lookup, value_bytes: usize) -> bool {
+        let (count, replaced) = lookup.map_or((self.count() + 1, 0), |at| (self.count(), self.value(at).len()));
         count == 1 || count <= COUNT_MAX && self.text.len() - replaced + value_bytes <= TEXT_BYTES_MAX
     }
 
-    /// Sets an element. `place` is what [`Page::find`] returns for `index`, and the value must [fit](Page::fits).
-    pub(crate) fn put(&mut self, place: Lookup, index: u64, value: &[u8]) {
-        debug_assert!(self.fits(place, value.len()));
-        let at = place.unwrap_or_else(|at| {
+    /// Sets an element. `lookup` is what [`Page::find`] returns for `index`, and the value must [fit](Page::fits).
+    pub(crate) fn put(&mut self, lookup: Lookup, index: u64, value: &[u8]) {
+        debug_assert!(self.fits(lookup, value.len()));
+        let at = lookup.unwrap_or_else(|at| {
             self.insert_index(at, index);
             let start = self.start(at) as u16;
             reserve(&mut self.starts, 1);

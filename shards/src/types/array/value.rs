@@ -84,17 +84,17 @@ impl Array {
         assert!(index <= INDEX_MAX, "commands and the decoder check their indexes");
         loop {
             let page = self.page_mut(index);
-            let place = page.find(index);
-            if page.fits(place, value.len()) {
-                let shrinks = place.is_ok_and(|at| value.len() < page.value(at).len());
-                page.put(place, index, value);
+            let lookup = page.find(index);
+            if page.fits(lookup, value.len()) {
+                let shrinks = lookup.is_ok_and(|at| value.len() < page.value(at).len());
+                page.put(lookup, index, value);
                 if shrinks && page.is_underfilled() {
                     self.rebalance(index);
                 }
-                self.count += usize::from(place.is_err());
-                return place.is_err();
+                self.count += usize::from(lookup.is_err());
+                return lookup.is_err();
             }
-            let at = split_position(page, place, value.len());
+            let at = split_position(page, lookup, value.len());
             // An empty half gets the whole gap beside the full one, so that further elements there share its page.
             let bound = if at == page.count() { page.index(at - 1) + 1 } else { page.index(at) };
             let right = page.split_off(at);
@@ -187,9 +187,9 @@ fn bounds_within(indexes: &RangeInclusive<u64>) -> (Bound<u64>, Bound<u64>) {
     (Bound::Excluded(*indexes.start()), Bound::Included(*indexes.end()))
 }
 
-/// Where to split a page that has no room for a value at `place`.
-fn split_position(page: &Page, place: Lookup, value_bytes: usize) -> usize {
-    match place {
+/// Where to split a page that has no room for a value at `lookup`.
+fn split_position(page: &Page, lookup: Lookup, value_bytes: usize) -> usize {
+    match lookup {
         // Pages that are filled from one end stay full.
         Err(at) if at == 0 || at == page.count() => at,
         // A long value is cut off from its neighbours, which stay together.

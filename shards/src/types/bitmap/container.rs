@@ -15,7 +15,7 @@ use std::io::Read;
 pub(super) const CONTAINER_BITS: usize = 1 << 16;
 pub(super) const CONTAINER_BYTES: usize = CONTAINER_BITS / 8;
 const ARRAY_LEN_MAX: usize = 4096;
-/// The memory of a container beside its contents, roughly: its box, its place in the map, and the crate's list of containers.
+/// The memory of a container beside its contents, roughly: its box, its entry in the map, and the crate's list of containers.
 pub(super) const OVERHEAD_BYTES: usize = 112;
 /// Begins a 32-bit Roaring bitmap that says which of its containers are runs.
 pub(super) const COOKIE_WITH_RUNS: u16 = 12347;

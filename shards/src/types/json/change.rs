@@ -85,14 +85,14 @@ impl Change<'_> {
         )?)
     }
 
-    /// Checks that the document may grow by `size`, in equal parts at so many `places`, and may have this depth.
-    pub(crate) fn admit(&mut self, Growth { size, depth }: Growth, places: usize) -> CommandResult {
+    /// Checks that the document may grow by `size`, in equal parts at so many `locations`, and may have this depth.
+    pub(crate) fn admit(&mut self, Growth { size, depth }: Growth, locations: usize) -> CommandResult {
         if depth > self.limits.depth {
             Err(kvjson::Error::TooDeep.into())
         } else if size > self.limits.size.saturating_sub(self.document.size()) {
             Err(kvjson::Error::TooLarge.into())
         } else {
-            self.room.admit(self.document.size(), size - size / places.max(1))
+            self.room.admit(self.document.size(), size - size / locations.max(1))
         }
     }
 

@@ -162,7 +162,7 @@ fn rehearse<'a>(x: &Exec<'_>, writes: impl Iterator<Item = &'a (Key<'a>, Write<'
         let Some(original) = looked_up::<Document>(x, key.bytes) else { continue };
         let document = match copies.entry(key.bytes) {
             Entry::Occupied(copy) => copy.into_mut(),
-            Entry::Vacant(place) => room.admit(0, original.size()).map(|()| place.insert(original.clone()))?,
+            Entry::Vacant(vacant) => room.admit(0, original.size()).map(|()| vacant.insert(original.clone()))?,
         };
         let mut change = Change { document, limits: limits(x), garbage: Vec::new(), reverts: None, has_changed: false, room };
         write.apply(&mut change, value.clone())?;

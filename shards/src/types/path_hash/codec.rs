@@ -7,7 +7,7 @@
 //! A slice is some pages of fields.
 
 use super::IDENTITY;
-use super::pages::Place;
+use super::pages::PagePosition;
 use super::value::{PathField, PathHash, StoredPath};
 use crate::codec::rdb::{CodecError, Reader, ValueWriter};
 use crate::command::ArgsBuf;
@@ -15,18 +15,18 @@ use crate::defrag::{Mover, Progress};
 use crate::types::{DataType, Decoding, Digest, Identity, Position};
 
 /// The number of a path's page, of the path in that page, and of a page of its fields.
-fn position((page, at): Place, field_page: usize) -> Position {
+fn position((page, at): PagePosition, field_page: usize) -> Position {
     Position { stage: at as u32, index: (page as u64) << 32 | field_page as u64 }
 }
 
-fn place_of(position: Position) -> (Place, usize) {
+fn page_position(position: Position) -> (PagePosition, usize) {
     (((position.index >> 32) as usize, position.stage as usize), position.index as u32 as usize)
 }
 
 impl PathHash {
     /// The path and the page of fields at a position, and the position of the next page.
     fn page_at(&self, from: Position) -> (&StoredPath, &[PathField], Option<Position>) {
-        let ((page, at), field_page) = place_of(from);
+        let ((page, at), field_page) = page_position(from);
         let path = self.paths().get((page, at)).expect("a position of this value");
         let pages = path.fields().pages();
         let next = match field_page + 1 < pages.len() {
@@ -67,9 +67,9 @@ impl DataType for PathHash {
     }
 
     fn defragment(&mut self, from: Progress, mover: &mut Mover) -> Option<Progress> {
-        let (place, field_page) = place_of(Position { stage: from.stage as u32, index: from.index as u64 });
-        let (place, field_page) = self.defragment_page(place, field_page, mover)?;
-        let Position { stage, index } = position(place, field_page);
+        let (path_at, field_page) = page_position(Position { stage: from.stage as u32, index: from.index as u64 });
+        let (path_at, field_page) = self.defragment_page(path_at, field_page, mover)?;
+        let Position { stage, index } = position(path_at, field_page);
         Some(Progress { stage: stage.into(), index: index.into() })
     }
 
@@ -80,7 +80,7 @@ impl DataType for PathHash {
         let mut written = 0;
         while written < want.max(1) {
             let (path, fields, next) = self.page_at(from);
-            if place_of(from).1 == 0 {
+            if page_position(from).1 == 0 {
                 out.string(path.name());
                 out.length(path.fields().len() as u64);
             }
@@ -118,10 +118,10 @@ pub(super) fn decode(reader: &mut Reader<'_>, _: &Decoding<'_>) -> Result<Box<dy
         if count == 0 || value.get(&path).is_some() {
             return Err(CodecError::Damaged("a path is there twice, or has no fields"));
         }
-        let place = value.add_path(&path);
+        let path_at = value.add_path(&path);
         for _ in 0..count {
             let name = reader.string()?.into_bytes();
-            if !value.set_at(place, &name, &reader.string()?.into_bytes()) {
+            if !value.set_at(path_at, &name, &reader.string()?.into_bytes()) {
                 return Err(CodecError::Damaged("a field is there twice"));
             }
         }

@@ -1,7 +1,7 @@
 //! A sorted sequence in pages: the paths of a value, and the fields of a path.
 //!
-//! A search is two binary searches, and a change moves part of one page. Unlike a B-tree's, its places are numbers, so a slice of
-//! a save can resume at one, and its blocks can be moved one by one.
+//! A search is two binary searches, and a change moves part of one page. Unlike a B-tree's, its positions are numbers, so a slice
+//! of a save can resume at one, and its blocks can be moved one by one.
 
 use crate::defrag::Mover;
 
@@ -15,7 +15,7 @@ pub(super) struct SortedPages<T> {
 }
 
 /// A page's number, and a position in that page.
-pub(super) type Place = (usize, usize);
+pub(super) type PagePosition = (usize, usize);
 
 impl<T> Default for SortedPages<T> {
     fn default() -> Self {
@@ -32,39 +32,39 @@ impl<T> SortedPages<T> {
         &self.pages
     }
 
-    /// The place of the first item for which `is_before` does not hold; or the end of the last page.
-    pub(super) fn seek(&self, is_before: impl Fn(&T) -> bool) -> Place {
+    /// The position of the first item for which `is_before` does not hold; or the end of the last page.
+    pub(super) fn seek(&self, is_before: impl Fn(&T) -> bool) -> PagePosition {
         let Some((_, others)) = self.pages.split_last() else { return (0, 0) };
         let page = others.partition_point(|page| page.last().is_some_and(&is_before));
         (page, self.pages[page].partition_point(is_before))
     }
 
-    pub(super) fn get(&self, (page, at): Place) -> Option<&T> {
+    pub(super) fn get(&self, (page, at): PagePosition) -> Option<&T> {
         self.pages.get(page)?.get(at)
     }
 
-    pub(super) fn get_mut(&mut self, (page, at): Place) -> Option<&mut T> {
+    pub(super) fn get_mut(&mut self, (page, at): PagePosition) -> Option<&mut T> {
         self.pages.get_mut(page)?.get_mut(at)
     }
 
-    pub(super) fn before(&self, (page, at): Place) -> Option<&T> {
+    pub(super) fn before(&self, (page, at): PagePosition) -> Option<&T> {
         match at.checked_sub(1) {
             Some(at) => self.get((page, at)),
             None => self.pages[page.checked_sub(1)?].last(),
         }
     }
 
-    pub(super) fn iter_from(&self, (page, at): Place) -> impl Iterator<Item = &T> + Clone {
+    pub(super) fn iter_from(&self, (page, at): PagePosition) -> impl Iterator<Item = &T> + Clone {
         let first = self.pages.get(page).map_or(&[][..], |items| &items[at..]);
         first.iter().chain(self.pages.iter().skip(page + 1).flatten())
     }
 
-    /// How many items lie between two places.
-    pub(super) fn distance(&self, from: Place, to: Place) -> usize {
+    /// How many items lie between two positions.
+    pub(super) fn distance(&self, from: PagePosition, to: PagePosition) -> usize {
         self.pages[from.0..to.0].iter().map(Vec::len).sum::<usize>() + to.1 - from.1
     }
 
-    pub(super) fn insert(&mut self, (page, at): Place, item: T) {
+    pub(super) fn insert(&mut self, (page, at): PagePosition, item: T) {
         if self.pages.is_empty() {
             self.pages = vec![Vec::new()];
         }
@@ -82,15 +82,15 @@ impl<T> SortedPages<T> {
         }
     }
 
-    pub(super) fn remove(&mut self, (page, at): Place) -> T {
+    pub(super) fn remove(&mut self, (page, at): PagePosition) -> T {
         let item = self.pages[page].remove(at);
         self.len -= 1;
         self.shrink(page);
         item
     }
 
-    /// Removes the items between two places, and returns them. Whole pages move as they are.
-    pub(super) fn split_off(&mut self, from: Place, to: Place) -> SortedPages<T> {
+    /// Removes the items between two positions, and returns them. Whole pages move as they are.
+    pub(super) fn split_off(&mut self, from: PagePosition, to: PagePosition) -> SortedPages<T> {
         let len = self.distance(from, to);
         if len == 0 {
             return SortedPages::default();

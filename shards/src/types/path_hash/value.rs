@@ -3,7 +3,7 @@
 //! A path's fields are in the order of a fixed hash of their names. That hash is PHSCAN's cursor, which must be a number and must
 //! survive changes. Colliding names cost nothing but a longer reply of PHSCAN.
 
-use super::pages::{Place, SortedPages};
+use super::pages::{PagePosition, SortedPages};
 use crate::defrag::Mover;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -68,11 +68,11 @@ impl StoredPath {
         self.fields.get(self.find(name).ok()?).map(PathField::value)
     }
 
-    /// The place of a field; or, as the error, the place where it belongs.
-    fn find(&self, name: &[u8]) -> Result<Place, Place> {
+    /// The position of a field; or, as the error, the position where it belongs.
+    fn find(&self, name: &[u8]) -> Result<PagePosition, PagePosition> {
         let hash = hash_of(name);
-        let place = self.fields.seek(|field| (field.hash, field.name()) < (hash, name));
-        if self.fields.get(place).is_some_and(|field| field.name() == name) { Ok(place) } else { Err(place) }
+        let position = self.fields.seek(|field| (field.hash, field.name()) < (hash, name));
+        if self.fields.get(position).is_some_and(|field| field.name() == name) { Ok(position) } else { Err(position) }
     }
 
     /// True: the field is new.
@@ -82,8 +82,8 @@ impl StoredPath {
         self.bytes += field.memory();
         let found = self.find(name);
         match found {
-            Ok(place) => self.bytes -= std::mem::replace(self.fields.get_mut(place).expect("it was found"), field).memory(),
-            Err(place) => self.fields.insert(place, field),
+            Ok(position) => self.bytes -= std::mem::replace(self.fields.get_mut(position).expect("it was found"), field).memory(),
+            Err(position) => self.fields.insert(position, field),
         }
         found.is_err()
     }
@@ -116,7 +116,7 @@ impl PathHash {
     }
 
     /// Where the paths that begin with `prefix` begin and end.
-    pub(super) fn range(&self, prefix: &[u8]) -> (Place, Place) {
+    pub(super) fn range(&self, prefix: &[u8]) -> (PagePosition, PagePosition) {
         (
             self.paths.seek(|path| path.name() < prefix),
             self.paths.seek(|path| path.name() < prefix || path.name.starts_with(prefix)),
@@ -142,20 +142,20 @@ impl PathHash {
 
     /// Sets fields of a path, of which there must be at least one. Returns how many are new.
     pub(super) fn set<'f>(&mut self, path: &[u8], fields: impl IntoIterator<Item = (&'f [u8], &'f [u8])>) -> usize {
-        let place = self.find(path).unwrap_or_else(|_| self.add_path(path));
-        fields.into_iter().filter(|(name, value)| self.set_at(place, name, value)).count()
+        let position = self.find(path).unwrap_or_else(|_| self.add_path(path));
+        fields.into_iter().filter(|(name, value)| self.set_at(position, name, value)).count()
     }
 
     /// Adds a path that is missing. The caller must give it a field.
-    pub(super) fn add_path(&mut self, path: &[u8]) -> Place {
+    pub(super) fn add_path(&mut self, path: &[u8]) -> PagePosition {
         let bytes = size_of::<StoredPath>() + size_of::<Vec<PathField>>() + path.len();
         self.put(StoredPath { name: path.into(), fields: SortedPages::default(), bytes });
         self.find(path).expect("it was added")
     }
 
-    /// Sets a field of the path at a place. True: the field is new.
-    pub(super) fn set_at(&mut self, place: Place, name: &[u8], value: &[u8]) -> bool {
-        let path = self.paths.get_mut(place).expect("the place of a path");
+    /// Sets a field of the path at a position. True: the field is new.
+    pub(super) fn set_at(&mut self, position: PagePosition, name: &[u8], value: &[u8]) -> bool {
+        let path = self.paths.get_mut(position).expect("the position of a path");
         self.bytes -= path.bytes;
         let is_new = path.set(name, value);
         self.bytes += path.bytes;
@@ -165,20 +165,20 @@ impl PathHash {
 
     /// Adds a whole path that is missing.
     pub(super) fn put(&mut self, path: StoredPath) {
-        let place = self.paths.seek(|other| other.name < path.name);
+        let position = self.paths.seek(|other| other.name < path.name);
         self.field_count += path.fields.len();
         self.bytes += path.bytes;
-        self.paths.insert(place, path);
+        self.paths.insert(position, path);
     }
 
     /// Removes fields, and with the last one the path. Returns how many there were.
     pub(super) fn remove_fields<'f>(&mut self, path: &[u8], names: impl IntoIterator<Item = &'f [u8]>) -> usize {
-        let Ok(place) = self.find(path) else { return 0 };
-        let path = self.paths.get_mut(place).expect("it was found");
+        let Ok(position) = self.find(path) else { return 0 };
+        let path = self.paths.get_mut(position).expect("it was found");
         let mut removed = 0;
         for name in names {
-            if let Ok(place) = path.find(name) {
-                let bytes = path.fields.remove(place).memory();
+            if let Ok(position) = path.find(name) {
+                let bytes = path.fields.remove(position).memory();
                 path.bytes -= bytes;
                 self.bytes -= bytes;
                 removed += 1;
@@ -186,22 +186,22 @@ impl PathHash {
         }
         self.field_count -= removed;
         if path.fields.len() == 0 {
-            self.bytes -= self.paths.remove(place).bytes;
+            self.bytes -= self.paths.remove(position).bytes;
         }
         removed
     }
 
     /// Where a path, and with `with_subpaths` all that begin with it, begin and end.
-    pub(super) fn selected(&self, path: &[u8], with_subpaths: bool) -> (Place, Place) {
+    pub(super) fn selected(&self, path: &[u8], with_subpaths: bool) -> (PagePosition, PagePosition) {
         match self.find(path) {
             _ if with_subpaths => self.range(path),
             Ok((page, at)) => ((page, at), (page, at + 1)),
-            Err(place) => (place, place),
+            Err(position) => (position, position),
         }
     }
 
-    /// Removes the paths between two places, and returns them as a value, which can be freed in slices.
-    pub(super) fn split_off(&mut self, (from, to): (Place, Place)) -> PathHash {
+    /// Removes the paths between two positions, and returns them as a value, which can be freed in slices.
+    pub(super) fn split_off(&mut self, (from, to): (PagePosition, PagePosition)) -> PathHash {
         let mut removed = PathHash { paths: self.paths.split_off(from, to), ..PathHash::default() };
         for path in removed.paths.iter_from((0, 0)) {
             removed.field_count += path.fields.len();
@@ -226,8 +226,14 @@ impl PathHash {
         }
     }
 
-    /// Moves the blocks of one page of the fields of the path at a place. Returns the next such place and page; `None` at the end.
-    pub(super) fn defragment_page(&mut self, (page, at): Place, field_page: usize, mover: &mut Mover) -> Option<(Place, usize)> {
+    /// Moves the blocks of one page of the fields of the path at a position. Returns the next such position and page; `None` at
+    /// the end.
+    pub(super) fn defragment_page(
+        &mut self,
+        (page, at): PagePosition,
+        field_page: usize,
+        mover: &mut Mover,
+    ) -> Option<(PagePosition, usize)> {
         if (at, field_page) == (0, 0) {
             self.paths.defragment_page(page, mover);
         }
@@ -239,10 +245,10 @@ impl PathHash {
         })
     }
 
-    /// The place of a path; or, as the error, the place where it belongs.
-    fn find(&self, name: &[u8]) -> Result<Place, Place> {
-        let place = self.paths.seek(|path| path.name() < name);
-        if self.paths.get(place).is_some_and(|path| path.name() == name) { Ok(place) } else { Err(place) }
+    /// The position of a path; or, as the error, the position where it belongs.
+    fn find(&self, name: &[u8]) -> Result<PagePosition, PagePosition> {
+        let position = self.paths.seek(|path| path.name() < name);
+        if self.paths.get(position).is_some_and(|path| path.name() == name) { Ok(position) } else { Err(position) }
     }
 }
 

@@ -98,7 +98,7 @@ pub(crate) fn decode(reader: &mut Reader<'_>, decoding: &Decoding<'_>) -> Result
     if all.count() == 0 { Err(CodecError::Empty) } else { Ok(Box::new(all)) }
 }
 
-/// The suggestions from a position on. A position's index is a page's number, and 16 bits for the place in that page.
+/// The suggestions from a position on. A position's index is a page's number, and 16 bits for the index in that page.
 fn walk(all: &Suggestions, from: Position) -> impl Iterator<Item = (Position, &Suggestion)> {
     let pages = all.pages().iter().enumerate().skip((from.index >> 16) as usize);
     let entries = pages.flat_map(|(number, page)| ((number as u64) << 16..).zip(&page.entries));

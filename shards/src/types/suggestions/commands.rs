@@ -47,11 +47,11 @@ pub(crate) static SUGADD: ShardCommand = Command {
 fn image_of_suggestion(before: &mut Recorder<'_>, a: Args<'_>) -> Option<Image> {
     let all = before.extension::<Suggestions>()?;
     let Some(wanted) = Suggestion::new(a.at(2), 0.0, b"") else { return reported(before, a) };
-    let old = all.find(&wanted).ok().and_then(|place| all.get(place));
+    let old = all.find(&wanted).ok().and_then(|position| all.get(position));
     before.spend(2 * a.at(2).len() + old.map_or(0, |old| old.payload().len()))?;
     let old = old.cloned();
     Some(Image::of_extension(0, move |all: &mut Suggestions| {
-        all.find(&wanted).into_iter().for_each(|place| all.remove(place));
+        all.find(&wanted).into_iter().for_each(|position| all.remove(position));
         old.iter().for_each(|old| all.set(old.clone()));
     }))
 }
@@ -71,7 +71,7 @@ fn sugadd(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     // Redis ignores an empty or overlong string and the score 0, and still sends the command to its replicas.
     let Some(mut new) = Suggestion::new(a.at(2), score, payload).filter(|_| score != 0.0) else { return suglen(x, a, r) };
     let all = x.extension_or_create(&key, Suggestions::default)?;
-    if increments && let Some(old) = all.find(&new).ok().and_then(|place| all.get(place)) {
+    if increments && let Some(old) = all.find(&new).ok().and_then(|position| all.get(position)) {
         new.score = Some(old.score + score).filter(|sum| !sum.is_nan()).ok_or(INVALID_SCORE)?;
     }
     all.set(new);
@@ -96,8 +96,8 @@ fn sugdel(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
     let (key, wanted) = (x.key(a.at(1)), Suggestion::new(a.at(2), 0.0, b""));
     let found = x.extension_mut::<Suggestions>(&key)?.and_then(|all| Some((all.find(&wanted?).ok()?, all)));
     r.integer(found.is_some().into());
-    if let Some((place, all)) = found {
-        all.remove(place);
+    if let Some((position, all)) = found {
+        all.remove(position);
         if all.count() == 0 {
             x.delete_emptied(&key);
         }

@@ -3,7 +3,7 @@
 //! A suggestion's score is multiplied by e⁻² if it needs an edit of the prefix, and divided by √(1 + the difference of the lengths).
 //! A suggestion that equals the prefix in lower case counts as 2³¹. Ties are in the dictionary's order.
 
-use super::value::{Place, Suggestion, Suggestions, fold};
+use super::value::{PagePosition, Suggestion, Suggestions, fold};
 use crate::number::sort_key;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -27,7 +27,7 @@ impl PrefixQuery {
 
     /// The completions with their scores, the best first.
     pub(crate) fn run<'a>(&self, all: &'a Suggestions) -> Vec<(&'a Suggestion, f32)> {
-        let rank = |score: f32, place: Place| (Reverse(sort_key(score.into())), place);
+        let rank = |score: f32, position: PagePosition| (Reverse(sort_key(score.into())), position);
         let exact = Suggestion::new(self.prefix.as_bytes(), 0.0, b"").and_then(|exact| all.find(&exact).ok());
         let mut best = BinaryHeap::new();
         for prefix in self.variants(all) {
@@ -49,7 +49,7 @@ impl PrefixQuery {
         }
         best.into_sorted_vec()
             .into_iter()
-            .filter_map(|(_, place)| all.get(place))
+            .filter_map(|(_, position)| all.get(position))
             .map(|entry| (entry, self.score(entry)))
             .collect()
     }
@@ -70,11 +70,11 @@ impl PrefixQuery {
         for (at, edited) in self.prefix.char_indices().take_while(|_| self.is_fuzzy) {
             let (head, tail) = (&self.prefix[..at], &self.prefix[at + edited.len_utf8()..]);
             variants.push(format!("{head}{tail}"));
-            let next_at = |place| str::from_utf8(all.get(place)?.folded()).ok()?.strip_prefix(head)?.chars().next();
-            let mut place = all.seek(|entry| entry.folded() <= head.as_bytes());
-            while let Some(next) = next_at(place) {
+            let next_at = |position| str::from_utf8(all.get(position)?.folded()).ok()?.strip_prefix(head)?.chars().next();
+            let mut position = all.seek(|entry| entry.folded() <= head.as_bytes());
+            while let Some(next) = next_at(position) {
                 variants.extend([format!("{head}{next}{tail}"), format!("{head}{next}{edited}{tail}")]);
-                place = end_of(all, &format!("{head}{next}"));
+                position = end_of(all, &format!("{head}{next}"));
             }
         }
         variants.sort_unstable();
@@ -87,8 +87,8 @@ fn weigh(score: f32, length_difference: usize) -> f32 {
     (f64::from(score) / (1.0 + length_difference as f64).sqrt()) as f32
 }
 
-/// The place behind the completions of a prefix.
-fn end_of(all: &Suggestions, prefix: &str) -> Place {
+/// The position behind the completions of a prefix.
+fn end_of(all: &Suggestions, prefix: &str) -> PagePosition {
     all.seek(|entry| entry.folded() < prefix.as_bytes() || entry.folded().starts_with(prefix.as_bytes()))
 }
 

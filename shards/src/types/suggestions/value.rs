@@ -37,7 +37,7 @@ pub(crate) struct Suggestion {
 }
 
 /// A page's number, and a position in that page.
-pub(crate) type Place = (usize, usize);
+pub(crate) type PagePosition = (usize, usize);
 
 /// Converts each character to lower case, whatever its neighbours are.
 pub(crate) fn fold(text: &str) -> String {
@@ -93,21 +93,21 @@ impl Suggestions {
         self.pages.capacity() * size_of::<Page>() + pages.sum::<usize>()
     }
 
-    /// The place of the first suggestion for which `is_before` does not hold; or the end of the last page.
-    pub(crate) fn seek(&self, is_before: impl Fn(&Suggestion) -> bool) -> Place {
+    /// The position of the first suggestion for which `is_before` does not hold; or the end of the last page.
+    pub(crate) fn seek(&self, is_before: impl Fn(&Suggestion) -> bool) -> PagePosition {
         let Some((_, others)) = self.pages.split_last() else { return (0, 0) };
         let page = others.partition_point(|page| page.entries.last().is_some_and(&is_before));
         (page, self.pages[page].entries.partition_point(is_before))
     }
 
-    pub(crate) fn get(&self, (page, at): Place) -> Option<&Suggestion> {
+    pub(crate) fn get(&self, (page, at): PagePosition) -> Option<&Suggestion> {
         self.pages.get(page)?.entries.get(at)
     }
 
-    /// The place of the suggestion with the same text; or, as the error, the place where it belongs.
-    pub(crate) fn find(&self, wanted: &Suggestion) -> Result<Place, Place> {
-        let place = self.seek(|entry| entry.order() < wanted.order());
-        if self.get(place).is_some_and(|entry| entry.text() == wanted.text()) { Ok(place) } else { Err(place) }
+    /// The position of the suggestion with the same text; or, as the error, the position where it belongs.
+    pub(crate) fn find(&self, wanted: &Suggestion) -> Result<PagePosition, PagePosition> {
+        let position = self.seek(|entry| entry.order() < wanted.order());
+        if self.get(position).is_some_and(|entry| entry.text() == wanted.text()) { Ok(position) } else { Err(position) }
     }
 
     /// Adds or replaces a suggestion. The old payload stays unless there is a new one.
@@ -133,7 +133,7 @@ impl Suggestions {
         self.pages[page].summarize();
     }
 
-    pub(crate) fn remove(&mut self, (page, at): Place) {
+    pub(crate) fn remove(&mut self, (page, at): PagePosition) {
         let entries = &mut self.pages[page].entries;
         entries.remove(at);
         entries.shrink_to(2 * entries.len().next_power_of_two());

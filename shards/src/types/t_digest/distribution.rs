@@ -1,7 +1,7 @@
 //! The estimates of a t-digest.
 //!
 //! The observations are laid out in order, each one unit wide, and a *position* counts units from the left. A centroid of one
-//! observation is exact, and gives its value to its whole unit. A heavier one has its mean at its centre. Between these places,
+//! observation is exact, and gives its value to its whole unit. A heavier one has its mean at its centre. Between these points,
 //! and towards the minimum and the maximum, values are interpolated. The order of operations gives Redis's rounding.
 
 use super::value::{Centroid, TDigest, within};
@@ -14,7 +14,7 @@ pub(crate) struct Distribution<'a> {
     centres: SmallVec<f64, 128>,
 }
 
-/// A place from which values are interpolated.
+/// A point from which values are interpolated.
 struct Point {
     position: f64,
     value: f64,

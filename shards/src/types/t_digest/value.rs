@@ -1,8 +1,9 @@
 //! Dunning's merging t-digest: sorted centroids, which are light at both ends and heavy in the middle.
 //!
-//! Redis buffers new numbers until the buffer is full, or the digest is read or saved. Its file form has no place for the buffer, and
-//! the moment of merging changes the centroids, so its replicas drift from their primary. Here each write ends by merging. That costs
-//! one pass over the centroids (about 60 at the default compression), and gives the digest that Redis has if a read follows each write.
+//! Redis buffers new numbers until the buffer is full, or the digest is read or saved. Its file form has no field for the buffer,
+//! and the moment of merging changes the centroids, so its replicas drift from their primary. Here each write ends by merging.
+//! That costs one pass over the centroids (about 60 at the default compression), and gives the digest that Redis has if a read
+//! follows each write.
 
 use crate::error::Error;
 use crate::number::sort_key;

@@ -46,7 +46,7 @@ impl DataType for TopK {
     }
 
     fn copy_weight(&self) -> usize {
-        self.heap.bytes() / Heap::PLACE_BYTES
+        self.heap.bytes() / Heap::ENTRY_BYTES
     }
 
     fn bytes(&self) -> usize {
@@ -94,15 +94,15 @@ impl DataType for TopK {
     fn digest(&self, digest: &mut dyn Digest) {
         digest.mix([self.width.into(), self.depth.into(), self.decay].map(f64::to_le_bytes).as_flattened());
         self.buckets.digest(digest);
-        for (place, entry) in self.heap.entries().enumerate() {
-            digest.mix(record(self, place).as_flattened());
+        for (position, entry) in self.heap.entries().enumerate() {
+            digest.mix(record(self, position).as_flattened());
             digest.mix(&entry.item);
         }
     }
 }
 
-fn record(list: &TopK, place: usize) -> Record {
-    let (entry, padding) = (list.heap.at(place), if place == 0 { list.additions } else { 0 });
+fn record(list: &TopK, position: usize) -> Record {
+    let (entry, padding) = (list.heap.at(position), if position == 0 { list.additions } else { 0 });
     [entry.fingerprint, entry.item.len() as u32, 0, 0, entry.count, padding].map(u32::to_le_bytes)
 }
 

@@ -13,7 +13,7 @@ use crate::types::paged::Paged;
 use crate::types::sketch::{DEPTH_MAX, INCREMENTS, ITEMS, KEY, check_limit, reading, writing};
 use std::cmp::Reverse;
 
-/// TOPK.RESERVE, TOPK.LIST and COPY visit all k places in one step.
+/// TOPK.RESERVE, TOPK.LIST and COPY visit all k positions in one step.
 const K_MAX: u64 = 1_000_000;
 /// Redis's limit.
 const INCREMENT_MAX: i64 = 100_000;
@@ -76,7 +76,7 @@ fn reserve(x: &mut Exec<'_>, a: Args<'_>, r: &mut Reply<'_>) -> CommandResult {
         check_limit("k", k.into(), K_MAX)?;
         check_limit("depth", depth.into(), DEPTH_MAX)?;
     }
-    x.admit(bytes.saturating_add(u64::from(k) * Heap::PLACE_BYTES as u64))?;
+    x.admit(bytes.saturating_add(u64::from(k) * Heap::ENTRY_BYTES as u64))?;
     let heap = Heap::new((0..k).map(|_| Entry::default()), x.shard.hasher.state().clone());
     x.store_extension(&key, TopK { width, depth, decay, buckets: Paged::new(bytes as usize), heap, additions: 0 }, Expiry::Clear);
     x.changed(&key);

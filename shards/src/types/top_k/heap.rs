@@ -7,7 +7,7 @@ use crate::defrag::Mover;
 use ahash::RandomState;
 use hashbrown::HashTable;
 
-/// The default is a vacant place. It differs from the empty item, whose fingerprint is not 0.
+/// The default is a vacant position. It differs from the empty item, whose fingerprint is not 0.
 #[derive(Clone, Default)]
 pub(crate) struct Entry {
     pub item: Box<[u8]>,
@@ -25,14 +25,14 @@ impl Entry {
     }
 }
 
-/// An entry stays in its *slot*, to which the index refers, while its *place* in the heap changes.
+/// An entry stays in its *slot*, to which the index refers, while its *position* in the heap changes.
 #[derive(Clone)]
 pub(crate) struct Heap {
     /// By slot.
     entries: Vec<Entry>,
-    /// The place of each slot.
-    places: Vec<u32>,
-    /// The slot at each place.
+    /// The position of each slot.
+    positions: Vec<u32>,
+    /// The slot at each position.
     slots: Vec<u32>,
     /// The slots that are not vacant.
     index: HashTable<u32>,
@@ -41,14 +41,14 @@ pub(crate) struct Heap {
 }
 
 impl Heap {
-    /// About the bytes for each of the k places, without its item.
-    pub(crate) const PLACE_BYTES: usize = size_of::<Entry>() + 4 * size_of::<u32>();
+    /// About the bytes for each of the k positions, without its item.
+    pub(crate) const ENTRY_BYTES: usize = size_of::<Entry>() + 4 * size_of::<u32>();
 
-    /// Takes at least one entry, in the order of their places. The repetition of an item becomes vacant.
+    /// Takes at least one entry, in the order of their positions. The repetition of an item becomes vacant.
     pub(crate) fn new(entries: impl ExactSizeIterator<Item = Entry>, hasher: RandomState) -> Heap {
         let (k, slots) = (entries.len(), Vec::from_iter(0..entries.len() as u32));
         let index = HashTable::with_capacity(k);
-        let mut heap = Heap { entries: vec![Entry::default(); k], places: slots.clone(), slots, index, hasher, item_bytes: 0 };
+        let mut heap = Heap { entries: vec![Entry::default(); k], positions: slots.clone(), slots, index, hasher, item_bytes: 0 };
         for (slot, entry) in (0..).zip(entries) {
             if !entry.is_vacant() && !heap.contains(&entry.item, entry.fingerprint) {
                 heap.replace(slot, entry);
@@ -62,16 +62,16 @@ impl Heap {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.k() * Heap::PLACE_BYTES + self.item_bytes
+        self.k() * Heap::ENTRY_BYTES + self.item_bytes
     }
 
-    pub(crate) fn at(&self, place: usize) -> &Entry {
-        &self.entries[self.slots[place] as usize]
+    pub(crate) fn at(&self, position: usize) -> &Entry {
+        &self.entries[self.slots[position] as usize]
     }
 
-    /// In the order of their places.
+    /// In the order of their positions.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
-        (0..self.k()).map(|place| self.at(place))
+        (0..self.k()).map(|position| self.at(position))
     }
 
     /// The count with which an item gets into the list.
@@ -90,7 +90,7 @@ impl Heap {
         }
         if let Some(slot) = self.find((item, fingerprint)) {
             self.entries[slot].count = count;
-            self.sift_down(self.places[slot] as usize);
+            self.sift_down(self.positions[slot] as usize);
             return None;
         }
         let old = self.replace(self.slots[0], Entry { item: item.into(), fingerprint, count });
@@ -108,7 +108,7 @@ impl Heap {
     pub(crate) fn defragment(&mut self, slot: usize, mover: &mut Mover) -> bool {
         if slot == 0 {
             mover.vec(&mut self.entries);
-            mover.vec(&mut self.places);
+            mover.vec(&mut self.positions);
             mover.vec(&mut self.slots);
         }
         if let Some(entry) = self.entries.get_mut(slot) {
@@ -135,15 +135,15 @@ impl Heap {
 
     /// An entry passes a child with an equal count only in its first step.
     fn sift_down(&mut self, start: usize) {
-        let (count, mut place) = (self.at(start).count, start);
-        while let Some(child) = (2 * place + 1..self.k().min(2 * place + 3)).min_by_key(|child| self.at(*child).count) {
+        let (count, mut position) = (self.at(start).count, start);
+        while let Some(child) = (2 * position + 1..self.k().min(2 * position + 3)).min_by_key(|child| self.at(*child).count) {
             let below = self.at(child).count;
-            if below > count || (below == count && place != start) {
+            if below > count || (below == count && position != start) {
                 break;
             }
-            self.places.swap(self.slots[place] as usize, self.slots[child] as usize);
-            self.slots.swap(place, child);
-            place = child;
+            self.positions.swap(self.slots[position] as usize, self.slots[child] as usize);
+            self.slots.swap(position, child);
+            position = child;
         }
     }
 }

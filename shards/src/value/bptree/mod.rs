@@ -6,8 +6,8 @@
 //!
 //! **Handles.** The tree never frees what a handle points to. Inner nodes hold copies of items as separators, and each of them is
 //! the very first item below it, never a leftover. So what a handle points to may be freed as soon as the tree has returned the
-//! handle. Whatever decides the item's place in the order must not change before that. Ranks never compare: removal by rank works
-//! whatever the handles point to.
+//! handle. Whatever decides the item's position in the order must not change before that. Ranks never compare: removal by rank
+//! works whatever the handles point to.
 //!
 //! **Shape.** Leaves of 63 items, inner nodes of 31 children with the first item and the number of items below each; every node
 //! is an allocation of its own, so that growing copies at most two nodes a level, and removing items frees memory. A full node
@@ -119,7 +119,7 @@ impl<T: Copy> BPlusTree<T> {
     }
 
     /// Replaces the item for which `probe` returns `Equal` by `item`, and returns the old one. For an allocation that has moved.
-    /// Both items must have the same place in the order.
+    /// Both items must have the same position in the order.
     pub fn replace(&mut self, item: T, probe: impl Fn(&T) -> Ordering) -> Option<T> {
         self.root.as_mut()?.replace(item, &probe)
     }

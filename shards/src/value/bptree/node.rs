@@ -78,9 +78,9 @@ impl<T: Copy> Leaf<T> {
         &self.items[..self.len as usize]
     }
 
-    /// The place of the item for which `probe` returns `Equal`, or where it would be inserted. Compares every eighth item, then
-    /// those in between. These are more comparisons than a binary search needs, but they do not depend on each other, so that
-    /// their cache misses overlap.
+    /// The position of the item for which `probe` returns `Equal`, or where it would be inserted. Compares every eighth item,
+    /// then those in between. These are more comparisons than a binary search needs, but they do not depend on each other, so
+    /// that their cache misses overlap.
     pub(crate) fn search(&self, probe: &impl Fn(&T) -> Ordering) -> Result<usize, usize> {
         let items = self.items();
         let before = |items: &[T]| items.iter().filter(|item| probe(item).is_lt()).count();
@@ -440,7 +440,7 @@ impl<T: Copy> Node<T> {
         }
     }
 
-    /// Replaces the item for which `probe` returns `Equal` by `item`, which must have the same place in the order. Returns the
+    /// Replaces the item for which `probe` returns `Equal` by `item`, which must have the same position in the order. Returns the
     /// old item.
     pub(crate) fn replace(&mut self, item: T, probe: &impl Fn(&T) -> Ordering) -> Option<T> {
         match self {

@@ -56,13 +56,13 @@ fn steps() -> impl Strategy<Value = TreeEdit> {
 }
 
 fn apply(step: TreeEdit, id: u32, tree: &mut BPlusTree<Item>, model: &mut Vec<Item>) {
-    let place = |model: &[Item], key: u32| model.binary_search_by(|item| item.key.cmp(&key));
+    let search = |model: &[Item], key: u32| model.binary_search_by(|item| item.key.cmp(&key));
     match step {
         TreeEdit::Insert { start, step, n, down } => {
             for i in 0..n {
                 let i = if down { n - 1 - i } else { i };
                 let new = Item { key: (start + i * step) % KEYS, id };
-                let at = place(model, new.key);
+                let at = search(model, new.key);
                 assert_eq!(tree.insert(new, by_key), at.is_err());
                 if let Err(at) = at {
                     model.insert(at, new);
@@ -72,7 +72,7 @@ fn apply(step: TreeEdit, id: u32, tree: &mut BPlusTree<Item>, model: &mut Vec<It
         TreeEdit::Remove { start, step, n } => {
             for i in 0..n {
                 let key = (start + i * step) % KEYS;
-                let expected = place(model, key).ok().map(|at| model.remove(at));
+                let expected = search(model, key).ok().map(|at| model.remove(at));
                 assert_eq!(tree.remove_by(|item| item.key.cmp(&key)), expected);
             }
         }
@@ -86,7 +86,7 @@ fn apply(step: TreeEdit, id: u32, tree: &mut BPlusTree<Item>, model: &mut Vec<It
         TreeEdit::Replace { start, n } => {
             for key in start..start + n {
                 let new = Item { key, id };
-                let expected = place(model, key).ok().map(|at| std::mem::replace(&mut model[at], new));
+                let expected = search(model, key).ok().map(|at| std::mem::replace(&mut model[at], new));
                 assert_eq!(tree.replace(new, |item| item.key.cmp(&key)), expected);
             }
         }

@@ -17,39 +17,39 @@ impl List {
     /// Replaces the element at `index`, which counts from the tail if negative; false if there is none.
     pub fn set(&mut self, index: i64, bytes: &[u8], limit: ListLimit) -> bool {
         let Some(index) = self.resolve(index) else { return false };
-        let place = self.place(index);
-        self.splice(place, 1, bytes, limit)
+        let position = self.locate(index);
+        self.splice(position, 1, bytes, limit)
     }
 
     /// Puts `bytes` before the first element equal to `pivot`; false if there is none.
     pub fn insert_before(&mut self, pivot: &[u8], bytes: &[u8], limit: ListLimit) -> bool {
-        self.search(pivot).is_some_and(|place| self.splice(place, 0, bytes, limit))
+        self.search(pivot).is_some_and(|position| self.splice(position, 0, bytes, limit))
     }
 
     /// Puts `bytes` behind the first element equal to `pivot`; false if there is none.
     pub fn insert_after(&mut self, pivot: &[u8], bytes: &[u8], limit: ListLimit) -> bool {
-        let after = |place: ChunkOffset| ChunkOffset { within: place.within + 1, ..place };
-        self.search(pivot).is_some_and(|place| self.splice(after(place), 0, bytes, limit))
+        let after = |position: ChunkOffset| ChunkOffset { within: position.within + 1, ..position };
+        self.search(pivot).is_some_and(|position| self.splice(after(position), 0, bytes, limit))
     }
 
     /// Puts `bytes` before the element at `index`, which may be the length.
     pub fn insert_at(&mut self, index: usize, bytes: &[u8], limit: ListLimit) {
         match index < self.len() {
-            true => self.splice(self.place(index), 0, bytes, limit),
+            true => self.splice(self.locate(index), 0, bytes, limit),
             false => self.push_back(bytes, limit),
         };
     }
 
     /// Removes the element at `index`, which must exist.
     pub fn remove_at(&mut self, index: usize, limit: ListLimit) {
-        let place = self.place(index);
-        let chunk = self.chunk_mut(place.chunk);
+        let position = self.locate(index);
+        let chunk = self.chunk_mut(position.chunk);
         let count = chunk.count();
         let mut entries = chunk.read(&mut Vec::new()).to_vec();
-        let start = offset(&entries, count, place.within);
-        entries.drain(start..start + offset(&entries[start..], count - place.within, 1));
+        let start = offset(&entries, count, position.within);
+        entries.drain(start..start + offset(&entries[start..], count - position.within, 1));
         chunk.set(&entries, count - 1);
-        self.compress(place.chunk);
+        self.compress(position.chunk);
         self.join_chunks(1, limit);
     }
 
@@ -89,30 +89,30 @@ impl List {
     fn search(&self, value: &[u8]) -> Option<ChunkOffset> {
         let mut found = None;
         self.find(value, End::Front, usize::MAX, |index| {
-            found = Some(self.place(index));
+            found = Some(self.locate(index));
             false
         });
         found
     }
 
-    /// Replaces `removed` elements from `place` on (in its chunk) by `bytes`.
-    fn splice(&mut self, place: ChunkOffset, removed: usize, bytes: &[u8], limit: ListLimit) -> bool {
+    /// Replaces `removed` elements from `position` on (in its chunk) by `bytes`.
+    fn splice(&mut self, position: ChunkOffset, removed: usize, bytes: &[u8], limit: ListLimit) -> bool {
         let item = Encoded::new(bytes);
-        let chunk = self.chunk_mut(place.chunk);
+        let chunk = self.chunk_mut(position.chunk);
         let mut pieces = None;
-        if !chunk.splice(place.within, removed, &item, |bytes, items| limit.admits(bytes, items)) {
-            let Some(entries) = spliced(chunk, place.within, removed, &item) else { return false };
+        if !chunk.splice(position.within, removed, &item, |bytes, items| limit.admits(bytes, items)) {
+            let Some(entries) = spliced(chunk, position.within, removed, &item) else { return false };
             pieces = Some(halves(&entries, chunk.count() + 1 - removed, limit));
         }
         if let Repr::Many(ring) = &mut self.0 {
             ring.len = ring.len + 1 - removed;
             ring.depth = limit.depth;
-            if pieces.is_none() && !ring.chunks[place.chunk].is_compact() {
-                ring.compress_if_deep(place.chunk);
+            if pieces.is_none() && !ring.chunks[position.chunk].is_compact() {
+                ring.compress_if_deep(position.chunk);
             }
         }
         if let Some(pieces) = pieces {
-            self.replace_chunk(place.chunk, pieces, limit.depth);
+            self.replace_chunk(position.chunk, pieces, limit.depth);
         }
         true
     }

@@ -36,8 +36,8 @@ impl List {
     fn walk(&self, start: usize, left: usize, from: End) -> Walk<'_> {
         let mut walk = Walk { list: self, from, chunk: 0, plain: &[], expanded: Vec::new(), at: 0, end: 0, left };
         if left > 0 {
-            let place = self.place(start);
-            walk.enter(place.chunk, Some(place.within));
+            let position = self.locate(start);
+            walk.enter(position.chunk, Some(position.within));
         }
         walk
     }

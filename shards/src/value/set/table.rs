@@ -4,11 +4,11 @@
 //! integer │ 1          address of a block, which is even
 //! ```
 //!
-//! An integer is hashed as its digits, so that a request's bytes lead to its place without being parsed.
+//! An integer is hashed as its digits, so that a request's bytes lead to its position without being parsed.
 
 use crate::defrag::{Mover, Progress};
 use crate::random::Random;
-use crate::table::{Cursor, PAYLOAD, Place, Pointer, PointerTable, Table};
+use crate::table::{Cursor, PAYLOAD, Pointer, PointerTable, Table, TableHash};
 use crate::value::item::Item;
 use crate::value::member::{OwnedBlock, sample};
 use ahash::RandomState;
@@ -80,8 +80,8 @@ unsafe impl Pointer for Member {
 }
 
 #[inline]
-fn place(hasher: &RandomState, member: Item<'_>) -> Place {
-    Place::of_hash(member.with_bytes(|member| hasher.hash_one(member)))
+fn hash_of(hasher: &RandomState, member: Item<'_>) -> TableHash {
+    TableHash::of_hash(member.with_bytes(|member| hasher.hash_one(member)))
 }
 
 #[inline]
@@ -107,7 +107,7 @@ impl SetTable {
         self.table.bytes() + self.block_bytes
     }
 
-    /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the places of members.
+    /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the hashes of members.
     #[inline]
     pub fn table(&self) -> &Table {
         self.table.words()
@@ -115,44 +115,44 @@ impl SetTable {
 
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
-        self.has(place(&self.hasher, Item::Bytes(member)), Item::Bytes(member))
+        self.has(hash_of(&self.hasher, Item::Bytes(member)), Item::Bytes(member))
     }
 
     #[inline]
-    fn has(&self, place: Place, member: Item<'_>) -> bool {
-        self.table.get(place, |other| is_same(other, member)).is_some()
+    fn has(&self, hash: TableHash, member: Item<'_>) -> bool {
+        self.table.get(hash, |other| is_same(other, member)).is_some()
     }
 
     /// Keeps those of at most [`BATCH`] candidates whose presence here equals `is_present`. The cache misses of their lookups overlap.
     pub fn sieve(&self, candidates: &mut Vec<Item<'_>>, is_present: bool) {
-        let mut places = [Place::of_hash(0); BATCH];
-        for (found, &candidate) in places.iter_mut().zip(&*candidates) {
-            *found = place(&self.hasher, candidate);
+        let mut hashes = [TableHash::of_hash(0); BATCH];
+        for (found, &candidate) in hashes.iter_mut().zip(&*candidates) {
+            *found = hash_of(&self.hasher, candidate);
             self.table().prefetch(*found);
         }
         if self.len() >= UNCACHED_MIN && self.block_bytes > 0 {
-            places[..candidates.len()].iter().for_each(|&place| self.table().prefetch_payload(place));
+            hashes[..candidates.len()].iter().for_each(|&hash| self.table().prefetch_payload(hash));
         }
-        let mut places = places.into_iter();
-        candidates.retain(|&member| self.has(places.next().expect("a batch has at most BATCH candidates"), member) == is_present);
+        let mut hashes = hashes.into_iter();
+        candidates.retain(|&member| self.has(hashes.next().expect("a batch has at most BATCH candidates"), member) == is_present);
     }
 
     /// True if the member is new.
     #[inline]
     pub fn add(&mut self, member: Item<'_>) -> bool {
-        let (at, hasher) = (place(&self.hasher, member), &self.hasher);
+        let (at, hasher) = (hash_of(&self.hasher, member), &self.hasher);
         if self.has(at, member) {
             return false;
         }
         let new = Member::new(member);
         self.block_bytes += new.heap_bytes();
-        self.table.insert(at, new, |other| place(hasher, other).position);
+        self.table.insert(at, new, |other| hash_of(hasher, other).position);
         true
     }
 
     /// True if the member was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        let removed = self.table.remove(place(&self.hasher, Item::Bytes(member)), |other| other.eq_bytes(member));
+        let removed = self.table.remove(hash_of(&self.hasher, Item::Bytes(member)), |other| other.eq_bytes(member));
         removed.map(|old| self.block_bytes -= old.heap_bytes()).is_some()
     }
 
@@ -165,7 +165,7 @@ impl SetTable {
     pub fn pop(&mut self, random: &mut Random, visit: &mut dyn FnMut(Item<'_>)) -> bool {
         let removed = self.table.remove_random(random, |member| {
             visit(member);
-            place(&self.hasher, member)
+            hash_of(&self.hasher, member)
         });
         removed.map(|old| self.block_bytes -= old.heap_bytes()).is_some()
     }
@@ -205,7 +205,7 @@ impl SetTable {
 
     /// Panics unless every member is found where it belongs, and the bytes add up. For tests.
     pub fn check_invariants(&self) {
-        self.table.check_invariants(&|member| place(&self.hasher, member).position);
+        self.table.check_invariants(&|member| hash_of(&self.hasher, member).position);
         assert!(self.iter().all(|member| member.with_bytes(|member| self.contains(member))));
         assert_eq!(self.iter().map(|member| Member::new(member).heap_bytes()).sum::<usize>(), self.block_bytes);
     }

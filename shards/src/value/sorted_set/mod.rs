@@ -199,8 +199,8 @@ impl SortedSet {
                     if let Added::Changed(score) = outcome { Some(score) } else { None }
                 });
                 match found {
-                    Err(place) if !options.present => {
-                        tree.insert(place, member, score);
+                    Err(hash) if !options.present => {
+                        tree.insert(hash, member, score);
                         Added::New(score)
                     }
                     _ => outcome,

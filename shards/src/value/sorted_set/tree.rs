@@ -7,7 +7,7 @@ use super::bounds::{LexRange, ScoreRange};
 use crate::defrag::{Mover, Progress};
 use crate::number::sort_key;
 use crate::random::Random;
-use crate::table::{Cursor, Place, Pointer, PointerTable, Table};
+use crate::table::{Cursor, Pointer, PointerTable, Table, TableHash};
 use crate::value::bptree::{self, BPlusTree};
 use crate::value::scored::{OwnedScored, Scored};
 use ahash::RandomState;
@@ -154,13 +154,13 @@ impl Tree {
     }
 
     #[inline]
-    fn place(&self, member: &[u8]) -> Place {
-        Place::of_hash(self.hasher.hash_one(member))
+    fn hash_of(&self, member: &[u8]) -> TableHash {
+        TableHash::of_hash(self.hasher.hash_one(member))
     }
 
     #[inline]
     fn find(&self, member: &[u8]) -> Option<Scored<'_>> {
-        self.table.get(self.place(member), |block| block.member() == member)
+        self.table.get(self.hash_of(member), |block| block.member() == member)
     }
 
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
@@ -168,11 +168,11 @@ impl Tree {
     }
 
     /// Changes the score of a member. `change` returns the new score for the present one, or `None` to keep it. If the set does
-    /// not have the member the error is its place, with which [`Tree::insert`] can add it.
+    /// not have the member the error is its hash, with which [`Tree::insert`] can add it.
     #[inline]
-    pub(crate) fn update(&mut self, member: &[u8], change: impl FnOnce(f64) -> Option<f64>) -> Result<(), Place> {
-        let place = self.place(member);
-        let Some(block) = self.table.get(place, |block| block.member() == member) else { return Err(place) };
+    pub(crate) fn update(&mut self, member: &[u8], change: impl FnOnce(f64) -> Option<f64>) -> Result<(), TableHash> {
+        let hash = self.hash_of(member);
+        let Some(block) = self.table.get(hash, |block| block.member() == member) else { return Err(hash) };
         let Some(score) = change(block.score()) else { return Ok(()) };
         assert!(!score.is_nan(), "scores have an order");
         take_out_of_order(&mut self.order, block);
@@ -182,7 +182,7 @@ impl Tree {
         } else {
             let new = OwnedScored::new(member, score);
             let (item, bytes) = (Ranked::new(new.block()), new.block().bytes());
-            let old = self.table.replace(place, |block| block.member() == member, new);
+            let old = self.table.replace(hash, |block| block.member() == member, new);
             let old = old.unwrap_or_else(|_| unreachable!("a member just found can be replaced"));
             self.block_bytes = self.block_bytes + bytes - old.block().bytes();
             item
@@ -192,39 +192,39 @@ impl Tree {
         Ok(())
     }
 
-    /// Adds a new member. `place` must come from [`Tree::update`].
-    pub(crate) fn insert(&mut self, place: Place, member: &[u8], score: f64) {
-        let item = self.put_in_table(place, member, score);
+    /// Adds a new member. `hash` must come from [`Tree::update`].
+    pub(crate) fn insert(&mut self, hash: TableHash, member: &[u8], score: f64) {
+        let item = self.put_in_table(hash, member, score);
         // SAFETY: the item points to the block that has just come into the table.
         unsafe { put_in_order(&mut self.order, item, score, member) };
     }
 
     /// Adds a new member that comes after all others in the order.
     pub(crate) fn push_last(&mut self, member: &[u8], score: f64) {
-        let item = self.put_in_table(self.place(member), member, score);
+        let item = self.put_in_table(self.hash_of(member), member, score);
         // SAFETY: an order's items point to live blocks, and so does this one.
         debug_assert!(self.order.last().is_none_or(|last| unsafe { last.compare(item.key(), score, member) }.is_lt()));
         self.order.push_last(item);
     }
 
     /// Adds a new block to the table, and returns its item, which the caller must add to the order.
-    fn put_in_table(&mut self, place: Place, member: &[u8], score: f64) -> Ranked {
+    fn put_in_table(&mut self, hash: TableHash, member: &[u8], score: f64) -> Ranked {
         assert!(!score.is_nan(), "scores have an order");
         let new = OwnedScored::new(member, score);
         let item = Ranked::new(new.block());
         self.block_bytes += new.block().bytes();
         let hasher = &self.hasher;
-        self.table.insert(place, new, |block| Place::of_hash(hasher.hash_one(block.member())).position);
+        self.table.insert(hash, new, |block| TableHash::of_hash(hasher.hash_one(block.member())).position);
         item
     }
 
     pub(crate) fn add_new(&mut self, member: &[u8], score: f64) {
-        self.insert(self.place(member), member, score);
+        self.insert(self.hash_of(member), member, score);
     }
 
     pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
         // If removing the item panics the block is leaked: the order may still point to it.
-        let old = ManuallyDrop::new(self.table.remove(self.place(member), |block| block.member() == member)?);
+        let old = ManuallyDrop::new(self.table.remove(self.hash_of(member), |block| block.member() == member)?);
         take_out_of_order(&mut self.order, old.block());
         let old = ManuallyDrop::into_inner(old);
         self.block_bytes -= old.block().bytes();
@@ -239,8 +239,8 @@ impl Tree {
         order.remove_range(ranks, |item| {
             // SAFETY: the item stood in the order, so its block is live until it is removed from the table below.
             let block = unsafe { item.block() };
-            let (place, address) = (self.place(block.member()), block.address());
-            let old = self.table.remove(place, |block| block.address() == address);
+            let (hash, address) = (self.hash_of(block.member()), block.address());
+            let old = self.table.remove(hash, |block| block.address() == address);
             self.block_bytes -= old.expect("a member in the order stands in the table").block().bytes();
         });
         self.order = order;
@@ -295,7 +295,7 @@ impl Tree {
         self.table.scan(cursor, want, &mut |block| visit(block.member(), block.score()))
     }
 
-    /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the places of members.
+    /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the hashes of members.
     #[inline]
     pub(crate) fn table(&self) -> &Table {
         self.table.words()
@@ -330,7 +330,7 @@ impl Tree {
     pub(crate) fn check_invariants(&self) {
         // SAFETY: the order's items point to live blocks.
         self.order.check_invariants(|a, b| unsafe { probe(b.block()) }(a));
-        self.table.check_invariants(&|block| self.place(block.member()).position);
+        self.table.check_invariants(&|block| self.hash_of(block.member()).position);
         assert_eq!(self.table.len(), self.order.len());
         let mut bytes = 0;
         for (item, block) in self.order.iter().zip(self.ranks(0..self.len())) {

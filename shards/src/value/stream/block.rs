@@ -215,8 +215,8 @@ impl Block {
 
     /// Removes an entry; false if it is not there.
     pub fn remove(&mut self, id: StreamId) -> bool {
-        let place = self.entries().position(|entry| entry.id == id);
-        match place {
+        let position = self.entries().position(|entry| entry.id == id);
+        match position {
             None => return false,
             Some(0) => self.remove_first(1),
             Some(_) => {

@@ -80,13 +80,13 @@ impl<T: HasId + Clone> Sorted<T> {
     }
 
     /// The run that would contain `id`, and the index of its first element not less than `id`.
-    fn place(&self, id: StreamId) -> Option<(StreamId, usize)> {
+    fn locate(&self, id: StreamId) -> Option<(StreamId, usize)> {
         let (key, run) = self.runs.range(..=id).next_back()?;
         Some((*key, run.partition_point(|element| element.id() < id)))
     }
 
     pub fn get(&self, id: StreamId) -> Option<&T> {
-        let (key, at) = self.place(id)?;
+        let (key, at) = self.locate(id)?;
         self.runs[&key].get(at).filter(|element| element.id() == id)
     }
 
@@ -110,7 +110,7 @@ impl<T: HasId + Clone> Sorted<T> {
     /// Adds an element. False, and nothing is changed, if there is one with its id.
     pub fn insert(&mut self, element: T) -> bool {
         let id = element.id();
-        let Some((key, at)) = self.place(id) else {
+        let Some((key, at)) = self.locate(id) else {
             self.runs.insert(id, Arc::new(vec![element]));
             self.len += 1;
             return true;
@@ -136,7 +136,7 @@ impl<T: HasId + Clone> Sorted<T> {
     }
 
     pub fn remove(&mut self, id: StreamId) -> Option<T> {
-        let (key, at) = self.place(id)?;
+        let (key, at) = self.locate(id)?;
         let run = self.runs.get_mut(&key)?;
         run.get(at).filter(|element| element.id() == id)?;
         let element = Arc::make_mut(run).remove(at);
@@ -153,7 +153,7 @@ impl<T: HasId + Clone> Sorted<T> {
 
     /// The elements from `id` on, possibly preceded by the last element before `id`.
     pub fn from(&self, id: StreamId) -> impl Iterator<Item = &T> {
-        let (key, at) = self.place(id).unwrap_or_default();
+        let (key, at) = self.locate(id).unwrap_or_default();
         self.runs.range(key..).flat_map(|(_, run)| run.iter()).skip(at.saturating_sub(1))
     }
 

@@ -118,7 +118,7 @@ pub(crate) fn weight(args: Args<'_>) -> usize {
 }
 
 impl Round {
-    /// One for the primary's stream. Its steps have the places from 0 on, until [`Round::address_to`].
+    /// One for the primary's stream. Its steps have the sequence numbers from 0 on, until [`Round::address_to`].
     pub(crate) fn unread() -> Box<Round> {
         Box::new(Round { is_unread: true, ..Round::default() })
     }
@@ -261,7 +261,7 @@ impl Round {
         match (target, command.spec.fragments) {
             (Target::Several, Some(per_key)) => {
                 for at in (1..args.len()).step_by(per_key.step) {
-                    let Key { slot, place, .. } = hasher.key(args.at(at));
+                    let Key { slot, hash, .. } = hasher.key(args.at(at));
                     let shard = hasher.shard_of(slot);
                     let position = usize::from(self.positions[shard]).checked_sub(1);
                     let last = position.and_then(|position| open(&mut self.batches, position).fragments.last());
@@ -272,7 +272,7 @@ impl Round {
                     let own = batch.fragments.last_mut().expect("just looked at");
                     if own.keys.1 - own.keys.0 < HASHED_KEYS_MAX {
                         claim_ahead(&batch.keys);
-                        batch.keys.push(Key { bytes: &[], slot, place });
+                        batch.keys.push(Key { bytes: &[], slot, hash });
                         own.keys.1 += 1;
                     }
                     for arg in at..at + per_key.step {
@@ -356,11 +356,11 @@ impl Round {
         self.need = self.need.max(PlaceNeed::of(is_followed && writes));
     }
 
-    /// Moves the replies of an [unread](Round::unread) round to a connection, from this place on.
+    /// Moves the replies of an [unread](Round::unread) round to a connection, from the sequence number of `first` on.
     pub(crate) fn address_to(&mut self, first: Origin) {
         let shares = self.batches.iter_mut().flat_map(|(_, batch)| batch).flat_map(|batch| &mut batch.shares);
         for run in self.runs.iter_mut().map(|planned| &mut planned.run).chain(shares.map(|share| &mut share.run)) {
-            run.origin = first.later(run.origin.place);
+            run.origin = first.later(run.origin.seq);
         }
     }
 

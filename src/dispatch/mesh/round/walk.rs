@@ -1,7 +1,7 @@
 //! The origin core takes a round's batches back, and walks each run once all its shares are there.
 //!
 //! A run waits only for the shards that it uses. A step that had to wait, or whose reply has left its batch already, leaves a hole
-//! among the run's replies, which is filled by its place.
+//! among the run's replies, which is filled by its sequence number.
 
 use super::super::batch::{Batch, FragmentEnd};
 use super::super::pending::Caller;

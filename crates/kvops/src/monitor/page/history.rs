@@ -33,7 +33,7 @@ pub(crate) struct Sample {
     busy_shares: Vec<f64>,
 }
 
-/// Points of a line without gaps: a place in the span from 0 to 1, and a value.
+/// Points of a line without gaps: a position in the span from 0 to 1, and a value.
 pub(crate) type Run = Vec<(f64, f64)>;
 
 impl Sample {
@@ -76,8 +76,8 @@ impl History {
     pub(crate) fn runs(&self, value: impl Fn(&Sample) -> Option<f64>) -> Vec<Run> {
         let Some(latest) = self.samples.back() else { return Vec::new() };
         let points: Vec<_> = self.samples.iter().filter_map(|sample| Some((latest.at - sample.at, value(sample)?))).collect();
-        let place = |&(age, value): &(Duration, f64)| (1.0 - age.div_duration_f64(self.span()), value);
-        points.chunk_by(|(older, _), (newer, _)| *older - *newer <= STEP_MAX).map(|run| run.iter().map(place).collect()).collect()
+        let point = |&(age, value): &(Duration, f64)| (1.0 - age.div_duration_f64(self.span()), value);
+        points.chunk_by(|(older, _), (newer, _)| *older - *newer <= STEP_MAX).map(|run| run.iter().map(point).collect()).collect()
     }
 
     /// A core's mean load in up to `samples` of the latest samples. `None`: it has not been measured since the last gap.

@@ -213,8 +213,8 @@ impl<'a> Referee<'a> {
             finding.count += 1;
         } else if self.answers.findings.len() < FINDINGS_MAX {
             let (path, pair) = first_difference(replies[0], replies[replies.len() - 1]);
-            let place = if path.is_empty() { String::new() } else { format!("at {path:?}: ") };
-            let replies = pair[..replies.len()].iter().map(|reply| format!("{place}{}", reply.shown(EXAMPLE_CHARS))).collect();
+            let location = if path.is_empty() { String::new() } else { format!("at {path:?}: ") };
+            let replies = pair[..replies.len()].iter().map(|reply| format!("{location}{}", reply.shown(EXAMPLE_CHARS))).collect();
             let command = call.words.iter().take(EXAMPLE_WORDS).map(printable).collect::<Vec<_>>().join(" ");
             self.answers.findings.insert(key, Finding { count: 1, position: call.position.unwrap_or(0), command, replies });
         }

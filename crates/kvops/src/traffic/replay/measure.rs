@@ -32,7 +32,7 @@ const WINDOW_UNIT_BYTES: usize = 16 << 10;
 /// Most batches at full speed. Clients that connect for each command are always free, and would all connect at once.
 const FAST_BATCHES_MAX: usize = 64;
 
-/// A batch, with its place in the window and, at full speed, its client's turn.
+/// A batch, with its permit in the window and, at full speed, its client's turn.
 struct Job {
     batch: Batch,
     ticket: Ticket,
@@ -120,9 +120,9 @@ impl Lane {
         }
         let turn = if pace == Pace::Fast { Some(take(&self.turn, 1).await) } else { None };
         let least = if pace == Pace::Fast { WINDOW as usize / FAST_BATCHES_MAX } else { 1 };
-        let place = take(window, (least + batch.bytes / WINDOW_UNIT_BYTES).min(WINDOW as usize) as u32).await;
+        let permit = take(window, (least + batch.bytes / WINDOW_UNIT_BYTES).min(WINDOW as usize) as u32).await;
         self.blocking.update(|count| count + usize::from(batch.calls.last().is_some_and(|call| call.kind == Kind::Blocking)));
-        let _its_task_tells_why = self.jobs.send(Job { batch, ticket, permits: (place, turn) });
+        let _its_task_tells_why = self.jobs.send(Job { batch, ticket, permits: (permit, turn) });
     }
 }
 

@@ -17,7 +17,7 @@ pub(super) struct Precedence {
     newest: Vec<Option<Receiver<()>>>,
 }
 
-/// A batch's place in the order. Dropping it lets the later ones go.
+/// A batch's position in the order. Dropping it lets the later ones go.
 #[derive(Default)]
 pub(super) struct Ticket {
     earlier: Vec<Receiver<()>>,

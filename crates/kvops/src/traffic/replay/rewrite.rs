@@ -50,7 +50,7 @@ pub(super) fn streams_position(words: &Words) -> Option<usize> {
     (first..words.len()).find(|at| is(words, *at, "streams"))
 }
 
-/// The position of the timeout, if the command has one in a known place.
+/// The position of the timeout, if the command has one and its position is known.
 fn timeout_position(words: &Words) -> Option<usize> {
     if is_among(words, "blpop brpop bzpopmin bzpopmax blmove brpoplpush") {
         Some(words.len() - 1)

@@ -36,9 +36,9 @@ impl Group {
             let reported = || self.peers.get(id).map(|peer| peer.message.status.log.offset);
             let offset = self.member.acked_by(*id).or_else(reported).unwrap_or_default();
             let state = if self.is_online(*id) { "online" } else { "offline" };
-            let place = format!("ip={},port={}", address.host, address.port);
+            let endpoint = format!("ip={},port={}", address.host, address.port);
             let _infallible =
-                write!(text, "kvcore_member{index}:{place},state={state},offset={offset},lag_bytes={}\r\n", end.since(offset));
+                write!(text, "kvcore_member{index}:{endpoint},state={state},offset={offset},lag_bytes={}\r\n", end.since(offset));
         }
         text
     }

@@ -13,14 +13,14 @@ const CAPTURES_MAX: usize = 32;
 pub(super) enum Capture<'a> {
     Text(&'a [u8]),
     /// A position capture, `()`; counts from 1.
-    Place(usize),
+    Position(usize),
 }
 
 #[derive(Clone, Copy)]
 enum Bracket {
     Open { start: usize },
     Closed { start: usize, end: usize },
-    Place { start: usize },
+    Position { start: usize },
 }
 
 /// Needs no destructor. Positions are indices of the source and of the pattern; behind the end of either is a zero byte, as in C.
@@ -62,7 +62,7 @@ impl<'a> Matcher<'a> {
             None => self.fail(c"invalid capture index"),
             Some(&Bracket::Open { .. }) => self.fail(c"unfinished capture"),
             Some(&Bracket::Closed { start, end }) => Capture::Text(&self.source[start..end]),
-            Some(&Bracket::Place { start }) => Capture::Place(start + 1),
+            Some(&Bracket::Position { start }) => Capture::Position(start + 1),
         }
     }
 
@@ -91,7 +91,7 @@ impl<'a> Matcher<'a> {
         loop {
             self.count_steps(1);
             match (self.item(item), self.item(item + 1)) {
-                (b'(', b')') => return self.with_bracket(Bracket::Place { start: at }, at, item + 2),
+                (b'(', b')') => return self.with_bracket(Bracket::Position { start: at }, at, item + 2),
                 (b'(', _) => return self.with_bracket(Bracket::Open { start: at }, at, item + 1),
                 (b')', _) => return self.close_bracket(at, item + 1),
                 (b'%', b'b') => {
@@ -189,7 +189,7 @@ impl<'a> Matcher<'a> {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
         let (start, end) = match self.brackets[..self.count].get(index) {
             None | Some(Bracket::Open { .. }) => self.fail(c"invalid capture index"),
-            Some(Bracket::Place { .. }) => return None,
+            Some(Bracket::Position { .. }) => return None,
             Some(&Bracket::Closed { start, end }) => (start, end),
         };
         self.count_steps(end - start);

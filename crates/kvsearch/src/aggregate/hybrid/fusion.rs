@@ -74,13 +74,13 @@ impl Collector for Window {
             (&[Some(distance)], Metric::Ip | Metric::Cosine) => (distance, 1.0 - distance / 2.0),
             _ => (-hit.score, hit.score),
         };
-        let place = order::rank(Some(sorted_by), hit.key());
+        let order_key = order::rank(Some(sorted_by), hit.key());
         budget.spend(COMPARE_NANOS);
-        if self.matches.admits(&place) && !hit.is_deferred(|| self.plan.pipeline.needs_document()) {
+        if self.matches.admits(&order_key) && !hit.is_deferred(|| self.plan.pipeline.needs_document()) {
             let mut work = Work::default();
             let row = self.plan.pipeline.load(hit, &mut work)?;
             let bytes = row_bytes(&row) + hit.key().len();
-            self.matches.insert(place, Match { key: Text::from(hit.key()), score, row }, bytes);
+            self.matches.insert(order_key, Match { key: Text::from(hit.key()), score, row }, bytes);
             budget.spend(INSERT_NANOS + work.nanos());
         }
         check_held(self.matches.bytes())
@@ -101,16 +101,16 @@ impl Transfer for Window {
     }
 
     fn encode_item(&mut self, out: &mut Encoder) {
-        let Some((place, Match { key, score, row })) = self.matches.pop_first() else { return };
-        encode_row(&row, out.bytes(&place).bytes(&key).double(score));
+        let Some((order_key, Match { key, score, row })) = self.matches.pop_first() else { return };
+        encode_row(&row, out.bytes(&order_key).bytes(&key).double(score));
     }
 
     fn decode_item(&mut self, input: &mut Decoder<'_>) -> Result<(), Error> {
-        let place = input.bytes()?.into();
+        let order_key = input.bytes()?.into();
         let found =
             Match { key: input.bytes()?.into(), score: input.double()?, row: decode_row(self.plan.pipeline.width, input)? };
         let bytes = row_bytes(&found.row);
-        self.matches.insert(place, found, bytes);
+        self.matches.insert(order_key, found, bytes);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! What Redis's records have no place for, in an auxiliary field behind them that other servers skip.
+//! What Redis's records have no field for, in an auxiliary field behind them that other servers skip.
 //!
 //! In the [wire format](crate::wire): 0, the words of the versions, and a list of index, field and options of VECTOR fields.
 //! If the record of an index names another language than its own, a list of index and language follows.

@@ -268,7 +268,7 @@ impl Cutter {
         Box::new(FileError { value_type: self.value_type, ..FileError::new(offset + 1, Reading::Type, cause) })
     }
 
-    /// An error at the place where the skipper stopped in the token `input`.
+    /// An error at the position where the skipper stopped in the token `input`.
     #[cold]
     fn error(&self, input: &[u8], offset: u64, cause: Cause) -> FileError {
         let Some(first) = self.inside else {

@@ -1,8 +1,8 @@
 //! Finds the end of a token of an RDB file without decoding the token.
 //!
 //! Each token has a *form*: a list of parts, some of them repeated. The [`Skipper`] goes through the form and remembers its
-//! place, so that a token in a thousand pieces is read only once. A part costs a few nanoseconds, the bytes inside strings nothing. Only
-//! the listpack of names in a value of type 31 is looked into, as it tells the number of values.
+//! position, so that a token in a thousand pieces is read only once. A part costs a few nanoseconds, the bytes inside strings
+//! nothing. Only the listpack of names in a value of type 31 is looked into, as it tells the number of values.
 
 use super::super::template::{NAMES_LISTED, NAMES_PACKED, Templates, UNKNOWN_TEMPLATE};
 use super::super::{

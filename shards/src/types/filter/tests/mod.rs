@@ -131,7 +131,7 @@ fn any_header_that_is_taken_gives_a_filter_that_can_be_saved() {
         for (at, width, byte) in (0..header.len()).flat_map(|at| [(at, 1, 0), (at, 1, 2), (at, 1, 128), (at, 8, 255), (at, 8, 0)])
         {
             let damaged =
-                header.iter().enumerate().map(|(place, old)| if (at..at + width).contains(&place) { byte } else { *old });
+                header.iter().enumerate().map(|(offset, old)| if (at..at + width).contains(&offset) { byte } else { *old });
             if load_header(&mut s, &format!("{family}.LOADCHUNK"), damaged) == "+OK" {
                 for rest in ["INSERT k ITEMS a b c d e f", "INFO k", "DEBUG k"] {
                     s.run(&format!("{family}.{rest}"));

@@ -48,19 +48,19 @@ pub(crate) async fn panel(viewer: &Viewer, client: &mut Client) -> Result<Panel,
 
 fn render(nodes: &str, info: &Fields<'_>) -> Panel {
     let mut members: Vec<_> = nodes.lines().filter_map(Member::parse).collect();
-    // The owners of slots come first, so their places serve as their numbers on the map.
+    // The owners of slots come first, so their positions serve as their numbers on the map.
     members.sort_by_key(|member| (member.ranges.first().map_or(SLOTS, |range| range.0), member.address));
     let owners = members.iter().take_while(|member| !member.ranges.is_empty()).count();
-    let places: HashMap<_, _> = members[..owners].iter().enumerate().map(|(place, member)| (member.id, place)).collect();
-    let place = |member: &Member<'_>| places.get(member.id).or(places.get(member.primary)).copied();
+    let positions: HashMap<_, _> = members[..owners].iter().enumerate().map(|(position, member)| (member.id, position)).collect();
+    let position = |member: &Member<'_>| positions.get(member.id).or(positions.get(member.primary)).copied();
     let mut listed: Vec<_> = members.iter().collect();
-    listed.sort_by_key(|member| (Reverse((member.has("myself"), member.condition().0)), place(member).unwrap_or(SLOTS)));
+    listed.sort_by_key(|member| (Reverse((member.has("myself"), member.condition().0)), position(member).unwrap_or(SLOTS)));
     listed.truncate(ROWS_MAX);
-    listed.sort_by_key(|member| (place(member).unwrap_or(SLOTS), member.ranges.is_empty()));
+    listed.sort_by_key(|member| (position(member).unwrap_or(SLOTS), member.ranges.is_empty()));
     let columns = [Text("Shard"), Text("Node"), Text("Role"), Text("State"), Text("Ranges"), Number("Slots")];
     let body = html! {
         (map(&members[..owners]))
-        (table("Nodes of the cluster", &columns, listed.iter().map(|member| member.row(place(member))), members.len()))
+        (table("Nodes of the cluster", &columns, listed.iter().map(|member| member.row(position(member))), members.len()))
     };
     let (assigned, mut findings) = (whole(info.amount("cluster_slots_assigned")), Vec::new());
     if info.text("cluster_state") != "ok" {
@@ -81,12 +81,12 @@ fn render(nodes: &str, info: &Fields<'_>) -> Panel {
 
 fn map(owners: &[Member<'_>]) -> Markup {
     let mut slots = vec![None; SLOTS];
-    for (place, owner) in owners.iter().enumerate() {
-        owner.ranges.iter().for_each(|&(first, last)| slots[first..=last].fill(Some(place)));
+    for (position, owner) in owners.iter().enumerate() {
+        owner.ranges.iter().for_each(|&(first, last)| slots[first..=last].fill(Some(position)));
     }
     // A cell shows its worst slot, so that a single one without a working owner is seen.
     let levels: Vec<_> = owners.iter().map(|owner| owner.condition().0).collect();
-    let level = |owner: &Option<usize>| owner.map_or(Level::Problem, |place| levels[place]);
+    let level = |owner: &Option<usize>| owner.map_or(Level::Problem, |position| levels[position]);
     let cells: Vec<_> =
         slots.chunks(SLOTS_PER_CELL).filter_map(|cell| cell.iter().copied().max_by_key(level)).enumerate().collect();
     let percent = |count: f64| format!("{:.2}%", 100.0 * count / cells.len() as f64);
@@ -97,14 +97,14 @@ fn map(owners: &[Member<'_>]) -> Markup {
                 @let is_lost = level(&owner) >= Level::Warning;
                 @let class = owner.filter(|_| !is_lost).map_or("lost".into(), colour);
                 g class=(class) {
-                    title { (owner.map_or("No owner".into(), |place| format::text(owners[place].address))) }
+                    title { (owner.map_or("No owner".into(), |position| format::text(owners[position].address))) }
                     // Slots in trouble stand out by their height too.
                     @let (y, height) = if is_lost { (0, 48) } else { (6, 36) };
                     rect x=(percent(first as f64)) width=(percent(width)) y=(y) height=(height) {}
                     @if piece.len() >= LABELLED_CELLS_MIN {
                         text x=(percent(first as f64 + width / 2.0)) y="29" {
                             @if is_lost { "× " }
-                            (owner.map_or("none".into(), |place| (place + 1).to_string()))
+                            (owner.map_or("none".into(), |position| (position + 1).to_string()))
                         }
                     }
                 }
@@ -114,8 +114,8 @@ fn map(owners: &[Member<'_>]) -> Markup {
     }
 }
 
-fn colour(place: usize) -> String {
-    format!("shard{}", place % COLOURS)
+fn colour(position: usize) -> String {
+    format!("shard{}", position % COLOURS)
 }
 
 impl<'a> Member<'a> {
@@ -145,13 +145,13 @@ impl<'a> Member<'a> {
         by_flag.into_iter().find(|(flag, ..)| self.has(flag)).map_or((Level::Good, "up"), |(_, level, name)| (level, name))
     }
 
-    /// `place`: that of its shard on the map.
-    fn row(&self, place: Option<usize>) -> Markup {
+    /// `position`: that of its shard on the map.
+    fn row(&self, position: Option<usize>) -> Markup {
         let (level, condition) = self.condition();
         let range = |(first, last): &(usize, usize)| if first == last { first.to_string() } else { format!("{first}–{last}") };
         let ranges: Vec<_> = self.ranges.iter().take(RANGES_MAX).map(range).collect();
         html! {
-            td { @if let Some(place) = place { span class={ "shard " (colour(place)) } { (place + 1) } } }
+            td { @if let Some(position) = position { span class={ "shard " (colour(position)) } { (position + 1) } } }
             (foreign(self.address))
             td { @if self.has("slave") { "replica" } @else { "primary" } @if self.has("myself") { strong { " · this node" } } }
             td { (state(level, condition)) }
