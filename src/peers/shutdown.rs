@@ -65,7 +65,7 @@ impl ShutdownWait {
             machine.endpoint_mut().primary_mut().is_ending = true;
             machine.stop_stream();
             let is_draining = machine.endpoint().link().is_up() && !machine.is_data_settled();
-            if !is_over && (is_draining || !checkpoints.offset(context, machine)) {
+            if !is_over && (is_draining || !checkpoints.place(context, machine)) {
                 return;
             }
             lagging.iter().for_each(|line| log::warning(line));

@@ -59,12 +59,12 @@ impl Members {
     /// The value of a member; `None` when it is not there.
     #[inline]
     pub fn get(&self, member: &[u8]) -> Option<&[u8]> {
-        self.table.get(self.hash_of(member), |block| block.member() == member).map(Block::value)
+        self.table.get(self.table_hash(member), |block| block.member() == member).map(Block::value)
     }
 
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
-        self.table.get(self.hash_of(member), |block| block.member() == member).is_some()
+        self.table.get(self.table_hash(member), |block| block.member() == member).is_some()
     }
 
     /// The table, for prefetching. [`KeyHasher::member`](crate::keyspace::KeyHasher::member) computes the hashes of members.
@@ -80,7 +80,7 @@ impl Members {
 
     /// As [`Members::put`], for a field that expires at `at_ms`, milliseconds since 1970.
     pub fn put_until(&mut self, member: &[u8], value: &[u8], at_ms: Option<i64>) -> bool {
-        let hash = self.hash_of(member);
+        let hash = self.table_hash(member);
         let Some(block) = self.table.get(hash, |block| block.member() == member) else {
             self.add(hash, member, value, at_ms);
             return true;
@@ -101,7 +101,7 @@ impl Members {
 
     /// True if the member was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        let removed = self.table.remove(self.hash_of(member), |block| block.member() == member);
+        let removed = self.table.remove(self.table_hash(member), |block| block.member() == member);
         removed.is_some_and(|old| {
             self.has_left(&old);
             true
@@ -152,7 +152,7 @@ impl Members {
 
     /// Panics unless every member is found where it belongs, and the bytes add up. For tests.
     pub fn check_invariants(&self) {
-        self.table.check_invariants(&|block| self.hash_of(block.member()).position);
+        self.table.check_invariants(&|block| self.table_hash(block.member()).position);
         let mut bytes = 0;
         self.table.for_each(&mut |block| {
             assert_eq!(self.get(block.member()), Some(block.value()));
@@ -162,7 +162,7 @@ impl Members {
     }
 
     #[inline]
-    fn hash_of(&self, member: &[u8]) -> TableHash {
+    fn table_hash(&self, member: &[u8]) -> TableHash {
         TableHash::of_hash(self.hasher.hash_one(member))
     }
 
@@ -186,13 +186,13 @@ pub(crate) type TimedField<'a> = (&'a [u8], &'a [u8], Option<i64>);
 impl Members {
     /// The value of a field, and when it expires.
     pub fn get_timed(&self, field: &[u8]) -> Option<(&[u8], Option<i64>)> {
-        let block = self.table.get(self.hash_of(field), |block| block.member() == field)?;
+        let block = self.table.get(self.table_hash(field), |block| block.member() == field)?;
         Some((block.value(), block.time()))
     }
 
     /// Sets when a field expires; `None`: never. False if there is no such field.
     pub fn set_time(&mut self, field: &[u8], at_ms: Option<i64>) -> bool {
-        let hash = self.hash_of(field);
+        let hash = self.table_hash(field);
         let Some(block) = self.table.get(hash, |block| block.member() == field) else { return false };
         if block.time() != at_ms {
             let new = OwnedBlock::new(field, block.value(), at_ms);
@@ -231,7 +231,7 @@ impl Clone for Members {
         let mut copy = Members::with_capacity(self.len(), self.hasher.clone());
         self.table.for_each(&mut |block| {
             let (member, value) = block.parts();
-            copy.add(copy.hash_of(member), member, value, block.time());
+            copy.add(copy.table_hash(member), member, value, block.time());
         });
         copy
     }

@@ -344,7 +344,7 @@ impl Host {
     }
 
     /// The history id and offset that the host's data corresponds to, if known.
-    pub(crate) fn position(&self) -> Option<(ReplId, Offset)> {
+    pub(crate) fn id_and_offset(&self) -> Option<(ReplId, Offset)> {
         let position = if self.loads.is_empty() { self.position() } else { None };
         position.map(|position| (position.id, position.offset))
     }

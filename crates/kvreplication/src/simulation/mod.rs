@@ -335,7 +335,7 @@ impl World {
                 }
             }
         }
-        if let Some(position) = host.position() {
+        if let Some(position) = host.id_and_offset() {
             let data = self.data.entry(position).or_insert_with(|| host.data.clone());
             assert_eq!(*data, host.data, "host {at} at {position:?}");
         }

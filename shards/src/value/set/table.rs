@@ -80,7 +80,7 @@ unsafe impl Pointer for Member {
 }
 
 #[inline]
-fn hash_of(hasher: &RandomState, member: Item<'_>) -> TableHash {
+fn table_hash(hasher: &RandomState, member: Item<'_>) -> TableHash {
     TableHash::of_hash(member.with_bytes(|member| hasher.hash_one(member)))
 }
 
@@ -115,7 +115,7 @@ impl SetTable {
 
     #[inline]
     pub fn contains(&self, member: &[u8]) -> bool {
-        self.has(hash_of(&self.hasher, Item::Bytes(member)), Item::Bytes(member))
+        self.has(table_hash(&self.hasher, Item::Bytes(member)), Item::Bytes(member))
     }
 
     #[inline]
@@ -127,7 +127,7 @@ impl SetTable {
     pub fn sieve(&self, candidates: &mut Vec<Item<'_>>, is_present: bool) {
         let mut hashes = [TableHash::of_hash(0); BATCH];
         for (found, &candidate) in hashes.iter_mut().zip(&*candidates) {
-            *found = hash_of(&self.hasher, candidate);
+            *found = table_hash(&self.hasher, candidate);
             self.table().prefetch(*found);
         }
         if self.len() >= UNCACHED_MIN && self.block_bytes > 0 {
@@ -140,19 +140,19 @@ impl SetTable {
     /// True if the member is new.
     #[inline]
     pub fn add(&mut self, member: Item<'_>) -> bool {
-        let (at, hasher) = (hash_of(&self.hasher, member), &self.hasher);
+        let (at, hasher) = (table_hash(&self.hasher, member), &self.hasher);
         if self.has(at, member) {
             return false;
         }
         let new = Member::new(member);
         self.block_bytes += new.heap_bytes();
-        self.table.insert(at, new, |other| hash_of(hasher, other).position);
+        self.table.insert(at, new, |other| table_hash(hasher, other).position);
         true
     }
 
     /// True if the member was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
-        let removed = self.table.remove(hash_of(&self.hasher, Item::Bytes(member)), |other| other.eq_bytes(member));
+        let removed = self.table.remove(table_hash(&self.hasher, Item::Bytes(member)), |other| other.eq_bytes(member));
         removed.map(|old| self.block_bytes -= old.heap_bytes()).is_some()
     }
 
@@ -165,7 +165,7 @@ impl SetTable {
     pub fn pop(&mut self, random: &mut Random, visit: &mut dyn FnMut(Item<'_>)) -> bool {
         let removed = self.table.remove_random(random, |member| {
             visit(member);
-            hash_of(&self.hasher, member)
+            table_hash(&self.hasher, member)
         });
         removed.map(|old| self.block_bytes -= old.heap_bytes()).is_some()
     }
@@ -205,7 +205,7 @@ impl SetTable {
 
     /// Panics unless every member is found where it belongs, and the bytes add up. For tests.
     pub fn check_invariants(&self) {
-        self.table.check_invariants(&|member| hash_of(&self.hasher, member).position);
+        self.table.check_invariants(&|member| table_hash(&self.hasher, member).position);
         assert!(self.iter().all(|member| member.with_bytes(|member| self.contains(member))));
         assert_eq!(self.iter().map(|member| Member::new(member).heap_bytes()).sum::<usize>(), self.block_bytes);
     }

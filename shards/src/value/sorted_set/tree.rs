@@ -154,13 +154,13 @@ impl Tree {
     }
 
     #[inline]
-    fn hash_of(&self, member: &[u8]) -> TableHash {
+    fn table_hash(&self, member: &[u8]) -> TableHash {
         TableHash::of_hash(self.hasher.hash_one(member))
     }
 
     #[inline]
     fn find(&self, member: &[u8]) -> Option<Scored<'_>> {
-        self.table.get(self.hash_of(member), |block| block.member() == member)
+        self.table.get(self.table_hash(member), |block| block.member() == member)
     }
 
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
@@ -171,7 +171,7 @@ impl Tree {
     /// not have the member the error is its hash, with which [`Tree::insert`] can add it.
     #[inline]
     pub(crate) fn update(&mut self, member: &[u8], change: impl FnOnce(f64) -> Option<f64>) -> Result<(), TableHash> {
-        let hash = self.hash_of(member);
+        let hash = self.table_hash(member);
         let Some(block) = self.table.get(hash, |block| block.member() == member) else { return Err(hash) };
         let Some(score) = change(block.score()) else { return Ok(()) };
         assert!(!score.is_nan(), "scores have an order");
@@ -201,7 +201,7 @@ impl Tree {
 
     /// Adds a new member that comes after all others in the order.
     pub(crate) fn push_last(&mut self, member: &[u8], score: f64) {
-        let item = self.put_in_table(self.hash_of(member), member, score);
+        let item = self.put_in_table(self.table_hash(member), member, score);
         // SAFETY: an order's items point to live blocks, and so does this one.
         debug_assert!(self.order.last().is_none_or(|last| unsafe { last.compare(item.key(), score, member) }.is_lt()));
         self.order.push_last(item);
@@ -219,12 +219,12 @@ impl Tree {
     }
 
     pub(crate) fn add_new(&mut self, member: &[u8], score: f64) {
-        self.insert(self.hash_of(member), member, score);
+        self.insert(self.table_hash(member), member, score);
     }
 
     pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
         // If removing the item panics the block is leaked: the order may still point to it.
-        let old = ManuallyDrop::new(self.table.remove(self.hash_of(member), |block| block.member() == member)?);
+        let old = ManuallyDrop::new(self.table.remove(self.table_hash(member), |block| block.member() == member)?);
         take_out_of_order(&mut self.order, old.block());
         let old = ManuallyDrop::into_inner(old);
         self.block_bytes -= old.block().bytes();
@@ -239,7 +239,7 @@ impl Tree {
         order.remove_range(ranks, |item| {
             // SAFETY: the item stood in the order, so its block is live until it is removed from the table below.
             let block = unsafe { item.block() };
-            let (hash, address) = (self.hash_of(block.member()), block.address());
+            let (hash, address) = (self.table_hash(block.member()), block.address());
             let old = self.table.remove(hash, |block| block.address() == address);
             self.block_bytes -= old.expect("a member in the order stands in the table").block().bytes();
         });
@@ -330,7 +330,7 @@ impl Tree {
     pub(crate) fn check_invariants(&self) {
         // SAFETY: the order's items point to live blocks.
         self.order.check_invariants(|a, b| unsafe { probe(b.block()) }(a));
-        self.table.check_invariants(&|block| self.hash_of(block.member()).position);
+        self.table.check_invariants(&|block| self.table_hash(block.member()).position);
         assert_eq!(self.table.len(), self.order.len());
         let mut bytes = 0;
         for (item, block) in self.order.iter().zip(self.ranks(0..self.len())) {
