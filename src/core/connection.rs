@@ -3,9 +3,12 @@
 //! An idle connection costs what this struct costs.
 
 use super::client::{Client, Special};
+use super::counters::Counters;
+use super::io_queue::SocketId;
 use super::link::Link;
 use super::registry::{Registered, Run};
 use super::reorder::ReplySeq;
+use crate::exchange::ConnectionId;
 use crate::observe::clock::SteadyMs;
 use kvcluster::client_address::{Family, Reach};
 use kvheap::Account;
@@ -107,6 +110,11 @@ impl Connection {
         Connection { generation, stall: Stall::None, joined: None, link, client }
     }
 
+    #[inline]
+    pub(super) fn socket_id(&self, index: ConnectionId) -> SocketId {
+        SocketId { fd: self.link.socket.fd(), index, generation: self.generation }
+    }
+
     /// Whether the connection can receive more input now. A client that may wait indefinitely always can, up to its query buffer
     /// limit: otherwise its EOF, which follows all its input, would go unnoticed.
     pub(crate) fn wants_input(&self) -> bool {
@@ -119,13 +127,21 @@ impl Connection {
 
     /// Called when output has been taken for a send. Replies to writes are owed only as long as any reply is still to come.
     #[inline]
-    pub(crate) fn note_sending(&mut self, now: SteadyMs) {
+    pub(super) fn note_sending(&mut self, now: SteadyMs) {
         let link = &mut self.link;
         link.note_interaction(now);
         if link.obligations.any() {
             let is_running = matches!(self.stall, Stall::Pending | Stall::AwaitingBlock(_) | Stall::Blocked);
             link.obligations.settle(&link.output, self.stall != Stall::None, is_running);
         }
+    }
+
+    /// Counts a send of `bytes` for the connection, its user and the core.
+    #[inline]
+    pub(super) fn count_sent(&mut self, counters: &mut Counters, bytes: usize) {
+        counters.users.of(self.client.session.user).bytes_out += self.link.output.count_sent(bytes as u64);
+        counters.net_output_bytes += bytes as u64;
+        counters.writes_processed += 1;
     }
 
     /// Forgets [`Connection::joined`] if that transaction has been answered.
@@ -171,7 +187,7 @@ impl Connection {
     }
 
     /// Whether the rest of the turn is likely to add to the output: messages, or the reply to a request that has arrived in part.
-    pub(crate) fn expects_more_output(&self) -> bool {
+    pub(super) fn expects_more_output(&self) -> bool {
         let listens = self.client.is_subscribed() || self.client.special.has(Special::MONITOR);
         listens || (self.stall == Stall::None && self.link.input.pending() > 0)
     }

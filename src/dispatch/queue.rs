@@ -4,10 +4,11 @@
 //! change, and while the client's core has too many unread replies. It also waits for its values in the tier. Their reads begin when the
 //! work is queued, as far as the core may read ahead, so those of a pipeline are in flight together.
 //!
-//! A barrier stops all later work of the shard, so it must not wait long for a holder such as a huge MIGRATE. After
-//! [`patience_nanos`] it leaves the queue, and is tried again later with more patience. Only a script stays whose client has gone on.
+//! A *barrier* is work that needs the whole shard. It stops all later work of the shard, so it must not wait long for a lock's
+//! holder, such as a huge MIGRATE. After [`patience_nanos`] it leaves the queue, and is tried again later with more patience. The
+//! exception is a script whose client has sent later commands without waiting: it stays in the queue.
 //!
-//! The queue runs nothing: the [host](super::host) takes what is granted.
+//! The queue runs nothing: the [host](super::host) takes the granted work and runs it.
 
 use super::fetch::{self, Wanted};
 use super::keys;
@@ -41,7 +42,7 @@ pub(crate) fn patience_nanos(attempt: u32) -> u64 {
     PATIENCE_NANOS << attempt.min(32)
 }
 
-/// The pause after that attempt, in which the shard serves others.
+/// The pause after a barrier's failed `attempt`, in which the shard serves others.
 pub(crate) fn backoff_nanos(attempt: u32) -> u64 {
     (4 * patience_nanos(attempt)).min(BACKOFF_NANOS_MAX)
 }
@@ -57,7 +58,8 @@ pub(crate) enum Work {
         target: Option<JobTarget>,
         job: Job,
         locks: Option<Vec<LockId>>,
-        /// It gives figures that are of use even while keys are away.
+        /// The job reports figures that are useful even while keys are away, so it stops waiting for its locks when the tier
+        /// stalls.
         is_impatient: bool,
     },
     /// A batch without ops: one transaction, or reads of whole databases.
@@ -81,9 +83,9 @@ pub(crate) struct WorkQueue {
     postponed: VecDeque<(Ticket, Work)>,
     /// Granted work whose reads have not ended.
     fetching: Vec<(Ticket, Work, Fetches)>,
-    /// The same when they have.
+    /// Granted work whose reads have ended.
     fetched: VecDeque<(Ticket, Work, Fetches)>,
-    /// The fetches of the work that was last handed out.
+    /// The reads from the tier for the work that was last handed out, which are kept while it runs.
     in_use: Fetches,
     /// How many of `postponed`, from the front, are to be tried again.
     retries: usize,
@@ -91,9 +93,10 @@ pub(crate) struct WorkQueue {
     scripts: VecDeque<(Ticket, Work, Fetches)>,
     /// Commands and jobs that have given up as barriers: when they try again, and their number of attempts.
     withdrawn: Vec<(u64, u32, Work)>,
-    /// The last save (before shutdown) during which the shard stays claimed although it is back in place, and the claim.
+    /// The number of the last save before shutdown, and the ticket of its claim. The shard stays claimed during that save
+    /// although it is back in its core. `None`: the shard is not frozen.
     frozen: Option<(u32, Ticket)>,
-    /// Set while a script has the shard although others hold some of its keys: what those have released meanwhile.
+    /// Set while a script has the shard although others hold some of its keys: the releases that have come meanwhile.
     returned_early: Option<Vec<Release>>,
 }
 
@@ -117,7 +120,7 @@ impl Work {
         matches!(self, Work::Command { item, .. } if item.command.is_script())
     }
 
-    /// Begins the reads of its stored values. A transaction reads those of the entries that it gets itself.
+    /// Begins to read the work's stored values from the tier. A transaction does that itself for the entries that it is granted.
     #[inline]
     fn fetch(&self, store: &mut Store) -> Fetches {
         let mut fetches = Fetches::default();
@@ -175,7 +178,7 @@ impl WorkQueue {
         self.locks.is_quiet() || (!self.fetching.is_empty() && self.locks.has_only_granted(self.fetching.len()))
     }
 
-    /// Lets the work go on whose reads have ended. True if there is any.
+    /// Moves the work whose reads have ended to `fetched`. True if there is any.
     #[inline]
     pub(crate) fn collect_fetched(&mut self) -> bool {
         if !self.fetching.is_empty() {
@@ -222,7 +225,7 @@ impl WorkQueue {
         }
     }
 
-    /// Queues work. It runs when the host next takes what is granted.
+    /// Queues work. It runs when the host next takes the granted work.
     pub(crate) fn push(&mut self, store: &mut Store, counters: &mut Counters, time: &CoreTime, work: Work) {
         let request = match &work {
             Work::Command { item, args } if item.is_barrier || keys::is_about_all(item.command, args.args()) => {
@@ -295,7 +298,8 @@ impl WorkQueue {
         }
     }
 
-    /// Returns granted work that may run now, and keeps any other. The caller still holds the work's earlier fetches.
+    /// Returns the granted work if it may run now. Otherwise postpones it, or lets it wait for its reads. The caller still holds
+    /// the work's earlier fetches.
     fn admit(&mut self, store: &mut Store, mesh: &Mesh, ticket: Ticket, work: Work) -> Option<Work> {
         let is_throttled = matches!(&work, Work::Command { item, .. } if mesh.is_ahead_of(item.origin.core));
         // An earlier script may just have taken the shard.
@@ -322,7 +326,7 @@ impl WorkQueue {
         self.locks.lock_now(key)
     }
 
-    /// Has the postponed work checked again.
+    /// Marks the postponed work to be checked again.
     pub(crate) fn retry_postponed(&mut self) {
         self.retries = if self.returned_early.is_none() { self.postponed.len() } else { 0 };
     }
@@ -347,7 +351,8 @@ impl WorkQueue {
     /// Takes the barriers that have waited for too long out of the queue. Returns the parts of transactions among them, which their
     /// origin cores have to hear of; the others try again later.
     pub(crate) fn withdraw_barriers(&mut self, now: u64) -> Vec<Work> {
-        // Behind a claim everything waits anyway, but a transaction also holds other shards.
+        // While the shard is claimed, all work waits anyway, so a barrier delays nothing and stays. Only a transaction's request
+        // gives up then, because the transaction also holds other shards.
         let is_claimed = self.locks.is_claimed();
         let gives_up = |queued: &Queued| now > queued.gives_up_nanos && (!is_claimed || matches!(queued.work, Work::Acquire(_)));
         let mut of_transactions = Vec::new();
@@ -362,7 +367,8 @@ impl WorkQueue {
 
     /// Queues the withdrawn barriers whose time has come.
     pub(crate) fn retry_barriers(&mut self, view: &CoreView, counters: &mut Counters, now: u64) {
-        // A pause has not waited for the commands that had left the queue.
+        // A pause that began while a command was withdrawn has not waited for it, so the command must not return during the
+        // pause.
         let is_paused = |work: &Work| match (work, view.conditions().paused) {
             (Work::Command { item, .. }, Some(writes_only)) if !item.session.is_loader => {
                 !writes_only || item.command.flags().any(keys::MAY_WRITE)
@@ -406,7 +412,7 @@ impl WorkQueue {
         first.into_iter().chain(rest.into_iter().flatten())
     }
 
-    /// Leaves the shard claimed during the last save. Returns the waiting jobs: they only look at it, so they run.
+    /// Leaves the shard claimed during the last save. Returns the waiting jobs, which may run because they only read the shard.
     pub(crate) fn freeze(&mut self, save: u32, ticket: Ticket) -> Vec<Work> {
         self.frozen = Some((save, ticket));
         self.withdraw(|work| matches!(work, Work::Job { .. }))

@@ -108,7 +108,7 @@ pub(crate) struct Snapshot {
     pub flow: Arc<Flow>,
     /// The cut is for a base of commands (`aof-use-rdb-preamble no`).
     pub is_for_commands: bool,
-    /// The append-only files have all of it, so a start that ignores the file loses nothing.
+    /// The append-only files hold all of the snapshot's data, so a start that ignores the file loses nothing.
     pub is_beside_log: bool,
     /// Number of cores that send pieces.
     pub cores: usize,
@@ -158,9 +158,10 @@ pub(crate) enum ToCore {
     ReadLinks(Option<Arc<std::os::fd::OwnedFd>>),
     /// Like [`ToCore::MarkEnd`] with a checkpoint, if the cores have fed the stream exactly `feeds` times.
     MarkIfQuiet { mark: Arc<Mark>, checkpoint: Checkpoint, feeds: u64 },
-    /// The replies up to this ticket may leave if they are of this tenure, and never otherwise.
+    /// A majority has confirmed the replies up to this ticket. Those of this tenure may be sent; those of another tenure never
+    /// may.
     Committed { ticket: u64, tenure: Tenure },
-    /// The commands that are under way need a majority too.
+    /// The node has begun to lead. The replies of commands that are already under way wait for a majority too.
     TenureBegins(Tenure),
     /// Close the clients whose replies were not committed.
     TenureEnds(Tenure),

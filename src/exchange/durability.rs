@@ -86,7 +86,7 @@ pub(crate) struct Segment {
     pub seq: SegmentSeq,
     /// Length of the file in bytes, which is the offset of the next write.
     pub bytes: AtomicU64,
-    /// It had the [guard](crate::persistence::aof_reader::GUARD) at the start.
+    /// The file had the [guard](crate::persistence::aof_reader::GUARD) at the start.
     pub is_guarded: bool,
 }
 

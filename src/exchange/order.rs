@@ -1,7 +1,8 @@
 //! The one order of the node's changes, and how far it is committed. `docs/design/order.md` has the model.
 //!
-//! A post that brings work to shards takes the next *place*, and leaves a [`Marker`] behind that work in each participant's mailbox.
-//! What a core has done up to a marker is its [`PlacePart`]. Places then pass four points, always in their order:
+//! A post that brings work to shards takes the next *place*, and leaves a [`Marker`] behind that work in each participant's
+//! mailbox. The changes that a core has made up to a marker are its part of that place ([`PlacePart`]). Places then pass four
+//! points, always in their order:
 //!
 //! | point | when | what follows |
 //! |---|---|---|
@@ -10,9 +11,11 @@
 //! | written | it is in that core's segment; with `always`, on disk | replicas may get it |
 //! | committed | the replicas' sockets have the window too | replies that may show it leave |
 //!
-//! A core is open while a write waits there whose successors may have run elsewhere. The order cannot end at such a place.
+//! A core is *open* while a write waits on it, and later commands of the write's client may have run on other cores. Neither the
+//! log nor the stream may end at such a place, because it would have the later commands without the earlier write.
 //!
-//! A core takes the lock once for a post, once for a slice's parts, and once for the windows that it has made of them.
+//! A core takes the order's lock once for a post, once to deliver a slice's parts, and once to report the windows that it has
+//! appended.
 
 use super::durability::{Mark, Segment, Undurable};
 use super::peers::ToPeers;
@@ -31,11 +34,11 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// With so many complete places behind an open core, the cores post no further commands. Under steady load some core would
-/// otherwise always be open.
+/// When more complete places than this wait for an open core, the cores post no further commands. Under steady load some core
+/// would otherwise always be open.
 const OPEN_PLACES_MAX: u64 = 16;
 
-/// What a post needs of the order.
+/// Whether a post needs a place, and of which kind.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum PlaceNeed {
     #[default]
@@ -46,43 +49,45 @@ pub(crate) enum PlaceNeed {
 }
 
 impl PlaceNeed {
-    /// A write needs the place of its post if its client's later commands may overtake it.
+    /// A write's post needs a place if later commands of the write's client may overtake the write.
     #[inline]
     pub(crate) fn of(is_followed_write: bool) -> PlaceNeed {
         if is_followed_write { PlaceNeed::Writes } else { PlaceNeed::None }
     }
 }
 
-/// Ends a core's part of a place.
+/// The message that ends a core's part of a place.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Marker {
     pub place: u64,
     pub need: PlaceNeed,
 }
 
-/// What happens behind all earlier effects.
+/// An event that takes effect at its place in the order, after all earlier effects.
 pub(crate) enum Notice {
     ToPeers(ToPeers),
     /// The coordinator copies the segments up to here.
     SealBackup(Asker),
-    /// The cores go on in these segments. Without any, logging is off.
+    /// The cores continue their logs in these segments, one for each core. An empty list turns logging off.
     Segments(Vec<Segment>),
-    /// Each core places the mark in its log.
+    /// Each core puts the mark into its log.
     Mark(Arc<Mark>, Option<Checkpoint>),
     /// The node has become a primary.
     Promoted,
 }
 
-/// What the order gives a core to do with its log.
+/// Work on a core's log, which the order hands to that core.
 pub(crate) enum LogTask {
-    /// Encode a window, and append it if it has an `opening`. `is_promoted`: it is a new primary's first.
+    /// Encode a window, and append it if it has an `opening`. `is_promoted`: it is the first window that is logged after a
+    /// promotion.
     Window {
         id: u64,
         effects: Vec<RankedEffects>,
         opening: Option<Opening>,
         is_promoted: bool,
     },
-    /// It counts as a window without effects, so that the order learns where the log ends then.
+    /// Continue the log in `segment`, or stop logging if that is `None`. The switch counts as a window without effects, so that
+    /// the order learns where the log ends afterwards.
     Switch {
         id: u64,
         segment: Option<Segment>,
@@ -90,29 +95,30 @@ pub(crate) enum LogTask {
     Mark(Arc<Mark>, Option<Checkpoint>),
 }
 
-/// What a core has made of a window.
+/// A core's report that it has encoded a window and appended it to its log.
 pub(crate) struct Appended {
     pub id: u64,
     pub for_replicas: Vec<Encoded>,
-    /// `None`: the log is off.
+    /// Where the core's log ends after the window. `None`: the log is off.
     pub log_end: Option<LogEnd>,
 }
 
-/// What one core has done for a place.
+/// The effects and notices that one core contributes to a place.
 #[derive(Default)]
 pub(crate) struct PlacePart {
     pub effects: Vec<RankedEffects>,
-    /// One of them is a change for the files.
+    /// At least one of the effects has to be written to the log.
     pub is_for_files: bool,
     /// With majority commit: the keys of these effects.
     pub written: Vec<WrittenKeys>,
     pub notices: Vec<Notice>,
     pub is_open: bool,
-    /// The core holds all shards, so the stream may end here even if a core is open: whatever waits comes later.
+    /// The core holds all shards, so the stream may end here even if a core is open: all waiting work is ordered after this
+    /// place.
     pub is_barrier: bool,
 }
 
-/// The threads that get what the order passes on.
+/// The queues to the peers thread and the coordinator, to which the order passes windows and notices.
 #[derive(Clone, Copy)]
 pub(crate) struct Outlets<'a> {
     pub replication: &'a Replication,
@@ -126,51 +132,55 @@ pub(crate) struct CommitOrder {
     committed: CachePadded<AtomicU64>,
     /// See [`OPEN_PLACES_MAX`].
     is_lagging: CachePadded<AtomicBool>,
-    /// By core: whether [`Places::tasks`] has any.
+    /// For each core, whether it has an entry in [`Places::tasks`].
     has_tasks: Box<[CachePadded<AtomicBool>]>,
     places: Mutex<Places>,
 }
 
-/// Places are numbered from 1. Each counter is the last place that has reached its point.
+/// The state under the order's lock. Places are numbered from 1. Each counter holds the last place that has reached the point
+/// after which the counter is named.
 #[derive(Default)]
 struct Places {
-    /// Those behind `cut`.
+    /// The places after `cut`, in their order.
     entries: VecDeque<PlaceEntry>,
     complete: u64,
     cut: u64,
-    /// No core was open at this place.
+    /// The last complete place at which no core was open.
     closed: u64,
     sent: u64,
     open_cores: Vec<ShardId>,
-    /// Those that are not committed. Windows have ids from 0, and each counter is the id of the first that has not reached its point.
+    /// The windows that are not committed. Windows have ids from 0. Each of the following counters holds the id of the first
+    /// window that has not reached the counter's point.
     windows: VecDeque<Window>,
     fed_windows: u64,
     written_windows: u64,
     committed_windows: u64,
-    /// By core.
+    /// For each core, the tasks that it has not fetched yet.
     tasks: Vec<Vec<LogTask>>,
-    /// By core, as of the windows that are fed.
+    /// For each core, where its log ends after the windows that are fed. `None`: its log is off.
     log_ends: Vec<Option<LogEnd>>,
-    /// By core: its segment, and its next window's opening without the number. Empty: logging is off.
+    /// For each core, its segment and the [`Opening`] of its next window, which still lacks its number. Empty: logging is off.
     openings: Vec<(SegmentSeq, Opening)>,
-    /// The number of the last [`Opening`], and its segment unless that was on disk at the start.
+    /// The number of the last logged window, and the segment that has it. The segment is `None` if no window was logged since the
+    /// start, or since logging was turned off.
     last_number: u64,
     last_segment: Option<SegmentSeq>,
     /// No window has been logged since [`Notice::Promoted`].
     is_promoted: bool,
     /// How many times effects have entered the stream.
     feeds: u64,
-    /// Calls of [`CommitOrder::suspend_commits`] that are not ended.
+    /// The number of calls of [`CommitOrder::suspend_commits`] that have not been resumed.
     suspensions: usize,
-    /// Cores that sleep until a place is committed.
+    /// Sleeping cores, each with the place at whose commit it has to be woken.
     sleepers: Vec<(ShardId, u64)>,
-    /// Messages are queued for which the peers thread was not woken.
+    /// Messages were queued for the peers thread without waking it. The delivering core relays them after it has released the
+    /// lock.
     is_relay_due: bool,
 }
 
 struct PlaceEntry {
     origin: ShardId,
-    /// Parts that have not come.
+    /// The number of parts that have not been delivered yet.
     missing: usize,
     parts: Vec<(ShardId, PlacePart)>,
 }
@@ -180,7 +190,7 @@ struct PlaceEntry {
 struct Window {
     last: u64,
     is_closed: bool,
-    /// The core that appends it, and what that has made of it.
+    /// The core that appends the window (`None`: there is nothing to append), and that core's report until the window is fed.
     core: Option<ShardId>,
     appended: Option<Appended>,
     is_unwritten: bool,
@@ -213,13 +223,13 @@ impl CommitOrder {
         places.openings = openings.unwrap_or_default();
     }
 
-    /// The number of the next post. The caller holds all its mailboxes.
+    /// Gives out the number of a new post. The caller must have locked the mailboxes of all the post's targets.
     #[inline]
     pub(crate) fn number_post(&self) -> u64 {
         self.posts.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// The next place. The caller holds the mailboxes of all `participants`.
+    /// Gives out the next place. The caller must have locked the mailboxes of all `participants`.
     pub(crate) fn take_place(&self, origin: ShardId, participants: usize, need: PlaceNeed) -> Marker {
         let mut places = self.lock();
         places.entries.push_back(PlaceEntry { origin, missing: participants, parts: Vec::new() });
@@ -247,7 +257,8 @@ impl CommitOrder {
             let at = (place - places.cut - 1) as usize;
             let entry = &mut places.entries[at];
             entry.missing -= 1;
-            // The origin core has the effects of its transactions, which precede what has waited for their keys elsewhere.
+            // The origin core's part goes first. It has the effects of that core's transactions, which precede the work that has
+            // waited for their keys on other cores.
             let at = if core == entry.origin { 0 } else { entry.parts.len() };
             entry.parts.insert(at, (core, part));
         }
@@ -287,7 +298,8 @@ impl CommitOrder {
         self.has_tasks[core].load(Ordering::Acquire)
     }
 
-    /// The number of the last window that is logged, unless `core` has tasks: it has then appended all its windows up to this one.
+    /// The number of the last logged window; `core` has appended all of its own windows up to that one. `None`: `core` still has
+    /// tasks.
     pub(crate) fn last_number(&self, core: ShardId) -> Option<u64> {
         let places = self.lock();
         places.tasks[core].is_empty().then_some(places.last_number)
@@ -307,7 +319,7 @@ impl CommitOrder {
         self.lock().suspensions += 1;
     }
 
-    /// Returns the cores to wake.
+    /// Ends one [`CommitOrder::suspend_commits`]. Returns the cores to wake.
     pub(crate) fn resume_commits(&self) -> Vec<ShardId> {
         let mut places = self.lock();
         let mut woken = Vec::new();
@@ -335,7 +347,7 @@ impl CommitOrder {
         self.committed.load(Ordering::Acquire)
     }
 
-    /// The place that has to be committed before anybody may see the changes that have a place now. `None`: it is.
+    /// The last place with writes, which has to be committed before a client may see the changes so far. `None`: it is committed.
     #[inline]
     pub(crate) fn uncommitted(&self) -> Option<u64> {
         Some(self.last_write.load(Ordering::Acquire)).filter(|&last| last > self.committed())
@@ -370,7 +382,7 @@ impl CommitOrder {
         places.feeds == feeds && places.are_windows_fed() && self.last_write.load(Ordering::Relaxed) <= places.closed
     }
 
-    /// Asks for `core` to be woken when `place` is committed. False: it is.
+    /// Asks for `core` to be woken when `place` is committed. Returns false if it is committed already.
     pub(crate) fn wake_at(&self, core: ShardId, place: u64) -> bool {
         let mut places = self.lock();
         places.sleepers.retain(|(sleeper, _)| *sleeper != core);
@@ -401,7 +413,8 @@ impl Places {
         self.fed_windows == self.next_window()
     }
 
-    /// Gives `core` the complete places, up to the last one at which the order may end. True: all cores have got a task.
+    /// Cuts the complete places into windows for `core` to append, up to the last place at which the order may end. Returns true
+    /// if every core has got a task.
     fn cut_complete(&mut self, core: ShardId) -> bool {
         let mut concerns_all = false;
         while let Some(entry) = self.entries.get((self.complete - self.cut) as usize).filter(|entry| entry.missing == 0) {

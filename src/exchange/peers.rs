@@ -39,7 +39,7 @@ pub(crate) enum ToPeers {
     /// `until` is over. `ends`: where each core's log ends with it. `awaited`: the window's
     /// last place, if replies wait until the replicas' sockets have it.
     Feed { commands: Vec<Encoded>, written: Vec<WrittenKeys>, ends: Vec<LogEnd>, until: Until, awaited: Option<u64> },
-    /// Replies wait until a majority has the stream so far.
+    /// A core's replies wait until a majority has the stream up to this message.
     Barrier(Barrier),
     /// See [`Input::Spilled`](kvreplication::primary::Input::Spilled).
     Spilled { number: u64, result: Result<(), String> },
@@ -114,7 +114,7 @@ pub(crate) enum ToPeers {
         resp3: bool,
         asker: Asker,
     },
-    /// A Sentinel has named its connection.
+    /// A client has identified itself as a Sentinel by its connection's name.
     SentinelConnected,
     /// A Sentinel has published a hello message here.
     Hello {
@@ -147,7 +147,7 @@ pub(crate) enum ToPeers {
         /// The data set's position in a replication stream, if its file names one.
         stored: Option<Position>,
     },
-    /// Takes the place of [`ToPeers::Started`] on a member of a group.
+    /// Sent instead of [`ToPeers::Started`] on a member of a group.
     Rejoin(Box<(Saved, Found)>),
     /// At the start of a replica: answer if its primary accepts a connection.
     ProbePrimary(Sender<()>),
@@ -155,12 +155,12 @@ pub(crate) enum ToPeers {
     Exit,
 }
 
-/// How a starting primary goes on in its stream.
+/// The state from which a restarted primary continues its replication stream.
 pub(crate) struct Resumption {
     pub position: Position,
     /// The stream's bytes before the position, as far as they are known.
     pub recent: Vec<u8>,
-    /// What the files have behind the position. No replica has got it.
+    /// The effects that the files hold after `position`. No replica has received them.
     pub unsent: Effects,
 }
 
@@ -217,12 +217,13 @@ pub(crate) struct ClusterQuestion {
 }
 
 impl ToPeers {
-    /// Whether somebody may be waiting for the message to be handled. The others can wait a moment for more of their kind.
+    /// Whether a client or a thread may be waiting for this message to be handled. Other messages may be delayed briefly, so that
+    /// several are handled together.
     pub(crate) fn is_urgent(&self) -> bool {
         !matches!(self, ToPeers::Feed { awaited: None, .. } | ToPeers::Broadcast { .. })
     }
 
-    /// Whether a core may handle the message in the thread's place.
+    /// Whether a core may handle the message instead of waking the peers thread.
     pub(crate) fn may_be_relayed(&self) -> bool {
         self.is_for_stream() || matches!(self, ToPeers::Durable | ToPeers::Marked | ToPeers::Wait(_) | ToPeers::Applied { .. })
     }
@@ -315,12 +316,12 @@ pub(crate) struct Disks {
 pub(crate) enum SnapshotStep {
     /// More bytes of a snapshot that goes to the replicas without a file (`repl-diskless-sync`).
     Bytes(Vec<u8>),
-    /// Its next bytes, which are in a file, as a replica has no room for them.
+    /// More bytes of such a snapshot, which were written to a file because a replica has no room for them.
     Spooled {
         file: Arc<File>,
         range: std::ops::Range<u64>,
     },
-    /// The same without a file: they count as the replicas' output.
+    /// Like `Spooled`, but the bytes are in memory, where they count as the replicas' output.
     Buffered(Vec<u8>),
     /// The snapshot is complete. The file is passed open, as its name may belong to a later save by now.
     File {
@@ -383,7 +384,7 @@ impl PeerConnection {
     }
 }
 
-/// The sleeping peers thread's work, as a core can do it; see [`relay`](crate::peers::relay).
+/// Lets a core do the work of the sleeping peers thread; see [`relay`](crate::peers::relay).
 pub(crate) trait Relay: Send + Sync {
     /// Handles the queue on `core`. False: the thread has to wake up.
     fn relay(&self, core: ShardId) -> bool;
@@ -400,7 +401,7 @@ pub(crate) struct Mailbox {
     relay: OnceLock<Weak<dyn Relay>>,
     /// The thread sleeps, or is about to: a sender has to write to `bell`.
     asleep: AtomicBool,
-    /// It wakes up soon by itself, so that holds only for urgent messages.
+    /// The sleeping thread has set a short timer, so only the sender of an urgent message has to write to `bell`.
     rests: AtomicBool,
     /// An urgent message has come since the thread last woke up.
     has_urgent: AtomicBool,
@@ -457,7 +458,7 @@ impl Mailbox {
         }
     }
 
-    /// Has the links read that are lent to the first core, which calls this.
+    /// Reads the links that are lent to the first core. Only that core calls this.
     pub(crate) fn read_links(&self) {
         self.has_link_input.store(true, Ordering::Release);
         self.relay(ShardId::FIRST);
@@ -471,7 +472,8 @@ impl Mailbox {
         let _only_one = self.relay.set(relay);
     }
 
-    /// Whether the thread or a core is handling messages. The published offset may then lack what it has taken.
+    /// Whether the thread or a core is handling messages. The published offset may then lack commands that have already left the
+    /// queue.
     #[cfg(test)]
     pub(crate) fn is_handled(&self) -> bool {
         self.relay.get().and_then(Weak::upgrade).is_some_and(|peers| peers.is_locked())

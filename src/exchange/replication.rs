@@ -52,7 +52,7 @@ pub(crate) struct Replication {
     pub is_within_part: AtomicBool,
     /// Bytes of effects that are on their way to the stream. Cores pause writes while there are too many.
     pub queued_bytes: CachePadded<AtomicUsize>,
-    /// Replies wait until the stream is handed to these.
+    /// At least one replica is online, so replies wait until the stream is handed to the replicas' sockets.
     has_online_replicas: AtomicBool,
     /// An encoded [`Service`].
     service: AtomicU64,
@@ -62,13 +62,13 @@ pub(crate) struct Replication {
     pub dir_lock: DirLock,
     /// The lines of INFO on the node's group.
     group_info: Mutex<String>,
-    /// The node is in a group whose seat it has yet to get.
+    /// The node is in a group, but has no seat in it yet.
     pub lacks_seat: AtomicBool,
-    /// The files of the start are loaded.
+    /// The node has finished loading its files at the start.
     pub has_started: AtomicBool,
     /// `replication-commit` was `async` at the start.
     pub started_async: bool,
-    /// The data lacks a write of the primary's stream, so it is at no position.
+    /// The data lacks a write of the primary's stream, so it matches no offset of that stream.
     pub has_gap: AtomicBool,
     /// Bytes of a streamed snapshot that the coordinator has sent and [`Peers`](crate::peers::Peers) has not passed on. The coordinator waits while there
     /// are too many.
@@ -85,7 +85,8 @@ pub(crate) struct Replication {
     /// The parts of [`Replication::lease`].
     lease_until_ms: AtomicI64,
     lease_sentinels: AtomicI64,
-    /// What the last process has recorded of its Sentinels. `None`: the node keeps no record, as in a cluster.
+    /// The record of the node's Sentinels that the previous process has stored. `None`: the node keeps no record, as in a
+    /// cluster.
     pub sentinel_record: Option<Record>,
     /// The node has restarted as a primary, and its Sentinels may have replaced it: writes are refused.
     pub is_unconfirmed: AtomicBool,
@@ -103,7 +104,7 @@ pub(crate) struct Replication {
     offset_and_backlog: Mutex<(i64, Option<(i64, u64)>)>,
     facts: Mutex<Arc<Facts>>,
     mailbox: Mailbox,
-    /// That of the peers thread.
+    /// The heartbeat of the peers thread.
     pub heartbeat: Arc<Heartbeat>,
 }
 
@@ -174,7 +175,7 @@ impl Upstream {
         }
     }
 
-    /// The state of a link that nobody has served for so long.
+    /// The state to show when the peers thread has not served the link for `seconds`.
     pub(crate) fn unserved_for(self, seconds: u64) -> Upstream {
         Upstream { is_up: false, last_io_s: -1, down_since_s: self.down_since_s.or(Some(seconds as i64)), ..self }
     }
@@ -308,7 +309,7 @@ impl Replication {
         self.tell(message);
     }
 
-    /// Whether this replica's shards have more of the stream before them than they can take at once.
+    /// Whether more of the primary's stream waits for this replica's shards than they can take at once.
     #[inline]
     pub(crate) fn is_stream_behind(&self) -> bool {
         self.is_stream_behind.load(Ordering::Relaxed)
@@ -406,7 +407,7 @@ impl Replication {
         self.newly_skipped.fetch_add(1, Ordering::Release);
     }
 
-    /// The calls of [`Replication::note_skipped_write`] since the last call of this.
+    /// Returns how often [`Replication::note_skipped_write`] was called since the last call of this function.
     pub(crate) fn take_skipped_writes(&self) -> u64 {
         self.newly_skipped.swap(0, Ordering::Acquire)
     }
@@ -457,7 +458,7 @@ impl Replication {
         self.lease_sentinels.store(lease.sentinels as i64, Ordering::Relaxed);
     }
 
-    /// Lets a restarted primary write. False if it could before.
+    /// Lets a restarted primary write. Returns false if it was allowed to write already.
     pub(crate) fn note_confirmed(&self) -> bool {
         let was_unconfirmed = self.is_unconfirmed.load(Ordering::Relaxed);
         if was_unconfirmed {
@@ -467,7 +468,8 @@ impl Replication {
         was_unconfirmed
     }
 
-    /// Whether the node may be a former primary. It then shows `repl_backlog_active:0`, by which proxies know one.
+    /// Whether the node may be a former primary. It then shows `repl_backlog_active:0`, by which proxies recognize a former
+    /// primary.
     pub(crate) fn may_be_replaced(&self) -> bool {
         self.is_unconfirmed.load(Ordering::Relaxed) || self.has_unclaimed_backlog.load(Ordering::Relaxed)
     }

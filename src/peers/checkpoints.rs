@@ -1,7 +1,7 @@
 //! When the logs get a [checkpoint](crate::persistence::checkpoint), and how much of the stream is on this node's disk.
 //!
-//! A replica places one between two parts of the stream: at each tick, and whenever its primary waits for the disk. A primary's
-//! cores write at their own pace, so it places one only when none has written for a while.
+//! A replica adds a checkpoint between two parts of the stream: at each tick, and whenever its primary waits for the disk. A
+//! primary's cores write at their own pace, so a primary adds one only when no core has written for a while.
 
 use super::context::Context;
 use crate::exchange::coordinator::ToCore;
@@ -30,20 +30,22 @@ pub(super) struct Checkpoints {
     last: Option<(Position, Files, Arc<Mark>)>,
     awaited: VecDeque<(Position, Arc<Mark>)>,
     on_disk: Option<Position>,
-    /// Whether the node was a replica, and synced every write, when these were placed.
+    /// Whether the node was a replica, and synced every write, when the checkpoints above were added.
     regime: (bool, bool),
-    /// The [`ToPeers::Feed`](crate::exchange::peers::ToPeers::Feed)s so far, and the ticks since the last one.
+    /// The number of [`ToPeers::Feed`](crate::exchange::peers::ToPeers::Feed) messages so far, and the number of ticks since the
+    /// last one.
     feeds: u64,
     quiet_ticks: u32,
 }
 
 impl Checkpoints {
-    /// `None`: nothing has been synced since the data set, the role or the policy has changed.
+    /// The stream offset of the newest synced checkpoint. `None`: nothing has been synced since the data set, the role or the
+    /// policy has changed.
     pub(crate) fn on_disk(&self) -> Option<Offset> {
         self.on_disk.map(|position| position.offset)
     }
 
-    /// The same with its history.
+    /// Like [`Checkpoints::on_disk`], with the replication id.
     pub(crate) fn durable(&self) -> Option<(ReplId, Offset)> {
         self.on_disk.map(|position| (position.id, position.offset))
     }
@@ -66,7 +68,8 @@ impl Checkpoints {
         }
     }
 
-    /// Notes how much of the stream is on disk. True: a further checkpoint is due. `is_needed`: a member acknowledges by them.
+    /// Notes how much of the stream is on disk. Returns true if a further checkpoint is due. `is_needed`: the node is a member of
+    /// a group, and its acknowledgements depend on checkpoints.
     pub(super) fn count_synced(&mut self, context: &Context, machine: &Replicator, is_needed: bool) -> bool {
         let is_replica = machine.endpoint().is_replica();
         let syncs = context.config.syncs_always();
@@ -84,7 +87,8 @@ impl Checkpoints {
         is_asked || (is_due && is_needed)
     }
 
-    /// Has the logs record the present position. True: they have it, or there is none.
+    /// Asks the cores to add a checkpoint for the present position to their logs. Returns true if the logs have it already, or if
+    /// none can be made now.
     pub(super) fn place(&mut self, context: &Context, machine: &Replicator) -> bool {
         if !context.config.appendonly || context.node.persistence.phase() != Phase::Serving {
             return true;

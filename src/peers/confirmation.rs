@@ -44,7 +44,7 @@ fn path(config: &Config) -> PathBuf {
 
 pub(super) struct Restart {
     confirmation: Confirmation,
-    /// The file and what it has; `None`: there is no file.
+    /// The file's path and the record that it holds; `None`: there is no file.
     stored: Option<(PathBuf, Record)>,
     /// When to write the file again; `None`: the last write has succeeded.
     retry_ms: Option<i64>,
@@ -83,7 +83,8 @@ impl Restart {
     }
 }
 
-/// A sync holds up replication, so only a new file's name gets one. An outdated or empty file still fences the node.
+/// Replaces the file. A sync holds up replication, so only the directory entry of a new file is synced. An outdated or empty file
+/// still fences the node.
 fn replace(disk: &mut dyn FileLayer, path: &Path, record: &Record, is_new: bool) -> io::Result<()> {
     let temporary = path.with_extension("temp");
     let file = disk.create(&temporary)?;
@@ -114,7 +115,7 @@ impl<T: Transport> Peers<T> {
         self.confirm_after(|confirmation, now| confirmation.hear(now, role, message, &own));
     }
 
-    /// REPLICAOF NO ONE. To a primary it says that it is one, whatever has become of its Sentinels.
+    /// Handles REPLICAOF NO ONE. On a primary, the command confirms its role, whatever has become of its Sentinels.
     pub(super) fn declare_primary(&mut self) {
         if self.present_role() != Role::Replica {
             self.confirm_after(Confirmation::reset);

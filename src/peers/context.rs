@@ -1,4 +1,4 @@
-//! What all parts of [`Peers`](super::Peers) read, and their way to the cores.
+//! The state that all parts of [`Peers`](super::Peers) read, and their queues to the cores.
 
 use super::Asking;
 use crate::core::shared::Node;

@@ -114,7 +114,8 @@ impl Download {
         Ok(())
     }
 
-    /// `keeps_data`: refuse a data set which shows that the primary has lost its data. Only kvcore says so itself, in its reply to PSYNC.
+    /// `keeps_data`: refuse a data set which shows that the primary has lost its data. Only a kvcore primary reports such a loss
+    /// itself, in its reply to PSYNC; for other servers the file has to be examined.
     pub(super) fn end(&mut self, context: &Context, disk: &mut dyn FileLayer, keeps_data: bool) -> Result<(), String> {
         match std::mem::take(&mut self.transfer) {
             Transfer::ToFile(file) if keeps_data && !file.is_same_history && !file.has_keys() => {

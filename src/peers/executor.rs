@@ -40,8 +40,8 @@ const TICK: Duration = Duration::from_millis(kvcluster::TICK_MS);
 /// Maximum interval between a Sentinel's ticks. Each interval is random, so that Sentinels do not ask for votes at the same
 /// moment.
 const SENTINEL_TICK_MS: u64 = 100;
-/// A busy stream is sent in batches: after a round the thread rests so many times as long as the round has taken, up to
-/// [`REST_MAX`]. Only what is urgent ends the rest.
+/// A busy stream is sent in batches: after a round the thread rests this many times as long as the round has taken, up to
+/// [`REST_MAX`]. Only an urgent message ends the rest early.
 const REST_PER_WORK: u64 = 16;
 pub(crate) const REST_MAX: Duration = Duration::from_millis(1);
 /// How long the node stays on the bus after SHUTDOWN FAILOVER, to vote for its successor and to store the result; and how often
@@ -59,7 +59,7 @@ pub(crate) fn new_id() -> ReplId {
     ReplId::from_random(bytes)
 }
 
-/// All that the thread needs of the system. To be made on that thread.
+/// The system resources of the peers thread. They must be created on that thread.
 pub(crate) struct Executor {
     executor: Scheduler,
     /// The socket by which other threads wake this one.
@@ -135,7 +135,7 @@ pub(crate) fn run(
         }
         Ok::<_, String>(shared)
     })?;
-    // No task runs any more. A later step would replace the last words in `majority.conf`.
+    // No task runs any more. A later step would overwrite the final state that this writes to `majority.conf`.
     shared.lock().close();
     Ok(())
 }

@@ -132,7 +132,7 @@ impl Following {
         number == self.pauses
     }
 
-    /// `None`: a change for the group.
+    /// Queues a REPLICAOF. `None`: a change of role that the group has ordered.
     pub(super) fn add_order(&mut self, order: Option<ReplicaOf>) {
         self.orders.push_back(order);
     }
@@ -192,7 +192,7 @@ pub(super) fn directives(node: &Node, following: &Following, member: Option<&Mem
             // Only loading from a file reveals an empty data set before the old data is dropped.
             _ if config.replica_refuse_empty_master => link::LoadTo::Disk,
             DisklessLoad::OnEmptyDb if node.keys() == 0 => link::LoadTo::Memory,
-            // A member keeps its data until it has all of the new.
+            // A member keeps its data until it has received the whole new data set.
             DisklessLoad::Flushdb | DisklessLoad::FlushBeforeLoad if config.commits_by_majority() => link::LoadTo::Disk,
             DisklessLoad::Flushdb | DisklessLoad::FlushBeforeLoad => link::LoadTo::Memory,
             DisklessLoad::Disabled | DisklessLoad::OnEmptyDb => link::LoadTo::Disk,

@@ -1,4 +1,4 @@
-//! The first core reads the links that are in step: that to the primary, and those of replicas.
+//! Lets the first core read the connections to the primary and to replicas while they are in step, instead of the peers thread.
 //!
 //! Otherwise each short write would wake the peers thread on the replica, and again on the primary for its acknowledgement. The
 //! executor's task stops reading such a connection, and the core waits for it in its own ring. The core then [relays](super::relay) the
@@ -15,15 +15,15 @@ use crate::observe::log;
 use kvshard::ShardId;
 use kvshard::keyspace::ClientId;
 
-/// What the first core has done about the links.
+/// The state of the first core as the reader of lent links.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Reader {
-    /// Nothing yet, or it has left bytes unread for a tick.
+    /// The core has not been asked yet, or it has left bytes unread for a tick.
     #[default]
     Absent,
-    /// It has yet to answer [`ToCore::ReadLinks`].
+    /// The core has yet to answer [`ToCore::ReadLinks`].
     Asked,
-    /// It has reported bytes since the last tick.
+    /// The core has reported bytes since the last tick.
     Active,
     Idle,
 }
@@ -61,7 +61,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// True if any had bytes.
+    /// Reads the lent connections. Returns true if any had bytes.
     pub(crate) fn read_lent(&mut self) -> bool {
         let all = self.transport.receive_lent();
         let has_any = !all.is_empty();
@@ -81,7 +81,8 @@ impl<T: Transport> Peers<T> {
         has_any
     }
 
-    /// At each tick: reads what the first core has left, and recalls all links if that core has reported nothing since the last tick.
+    /// At each tick: reads the bytes that the first core has left unread, and recalls all links if that core has reported nothing
+    /// since the last tick.
     pub(super) fn look_at_reader(&mut self) {
         self.read_reported();
         match (self.read_lent(), self.reader) {

@@ -4,8 +4,9 @@
 //! a primary's data set, and gives orders to the cores. Cores and coordinator send it messages through one queue, whose order is the order of the
 //! replication stream. It answers into their inboxes, or through [`Replication`](crate::exchange::replication::Replication), which the first core checks every turn.
 //!
-//! Each of its parts owns its state, gets the others as arguments, and never calls back. `Peers` has the order of their steps: in this
-//! file, and in [`replicas`], [`roles`], [`cluster`] and [`majority`]. Each event ends with one step of the group.
+//! Each of its parts owns its state, gets the others as arguments, and never calls back. `Peers` decides the order of their
+//! steps: in this file, and in [`replicas`], [`roles`], [`cluster`] and [`majority`]. Each event ends with one step of the state
+//! machine for majority commit.
 //!
 //! `Peers` has no thread, clock or sockets of its own, and never waits for another thread. Its caller (in the node the
 //! [`executor`], in a simulation the scheduler) calls
@@ -14,7 +15,7 @@
 //! - [`Peers::tick`] several times a second;
 //! - the methods of [`Owner`] when something happens to a connection of its [`Transport`].
 //!
-//! In a Sentinel, which has no data to replicate, [`sentinel::Driver`] takes its place.
+//! In a Sentinel, which has no data to replicate, [`sentinel::Driver`] runs instead of `Peers`.
 
 mod checkpoints;
 mod cluster;
@@ -86,7 +87,7 @@ use waits::Waits;
 pub(crate) struct Peers<T> {
     context: Context,
     transport: T,
-    /// For the data set that a primary sends.
+    /// The disk, for the data set that a primary sends and for the state files of replication.
     disk: Box<dyn FileLayer + Send>,
     machine: Replicator,
     /// Outputs of `machine` that are not carried out yet. Empty between events.
@@ -179,7 +180,8 @@ impl<T: Transport> Peers<T> {
     /// Takes the next message of the queue. It is handled at once, unless it or an earlier one has commands that are not on disk yet.
     pub(crate) fn take(&mut self, now: i64, message: ToPeers) {
         self.context.now = now;
-        // These change nothing for a leader until a majority has answered.
+        // On a serving leader, commands and barriers change nothing for the group until a majority has answered, so they need no
+        // step.
         let is_for_stream = self.majority.serves() && message.is_for_stream();
         self.not_durable.push_back(message);
         self.take_durable();

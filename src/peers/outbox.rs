@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Chunks that are sent with one system call.
 const GATHERED_MAX: usize = 256;
-/// A lent connection that has so many bytes at once is recalled: the thread then reads it while the core works on.
+/// A lent connection that has this many bytes at once is recalled: the thread then reads it while the core does other work.
 const LENT_BYTES_MAX: usize = 16 << 10;
 /// How long a connection is not lent again after a recall.
 const RECALL_PAUSE: Duration = Duration::from_millis(100);
@@ -27,7 +27,7 @@ pub(super) struct Outbox {
     calls: Vec<(ClientId, Call)>,
     /// The connections of replication.
     direct: BTreeMap<ClientId, DirectSocket>,
-    /// An epoll instance with those that are lent.
+    /// An epoll instance with the connections that are lent. `None` until one is needed.
     lent: Option<Arc<OwnedFd>>,
     buffer: Vec<u8>,
 }
@@ -43,11 +43,11 @@ enum Call {
 
 #[derive(Default)]
 struct DirectSocket {
-    /// `None` until the executor serves it.
+    /// The socket; `None` until the executor has opened or adopted it.
     wire: Option<Arc<Wire>>,
     is_lent: bool,
     recalled_at: Option<Moment>,
-    /// They follow this connection's `calls`.
+    /// Bytes to be sent, which follow this connection's entries in [`Outbox::calls`].
     chunks: VecDeque<Chunk>,
     /// Bytes that were left to the executor, and that it has not sent yet. No chunk may overtake them.
     passed_bytes: u64,
@@ -87,7 +87,7 @@ impl Outbox {
         self.lent.clone()
     }
 
-    /// Takes the reading of a connection from the executor. False: it stays there.
+    /// Takes the reading of a connection from the executor. Returns false if the executor keeps reading it.
     pub(super) fn lend(&mut self, connection: ClientId) -> bool {
         let Some((lent, direct)) = self.lent.as_ref().zip(self.direct.get_mut(&connection)) else { return false };
         let add =
@@ -97,7 +97,8 @@ impl Outbox {
         direct.is_lent
     }
 
-    /// `None`: it has no bytes. Its end, and a long stream, are left to the executor.
+    /// Reads a lent connection without waiting; `None`: it has no bytes. At the connection's end, or if the read fills the
+    /// buffer, recalls it to the executor.
     fn receive(&mut self, connection: ClientId) -> Option<Result<Vec<u8>, String>> {
         let direct = self.direct.get_mut(&connection)?;
         let wire = direct.wire.as_ref()?;
@@ -215,7 +216,7 @@ impl DirectSocket {
         if let Some(begun) = self.chunks.front_mut() {
             begun.advance(left);
         }
-        // An empty chunk has the executor send the rest.
+        // If TLS has output left, an empty chunk makes the executor send it.
         self.chunks.extend(wire.has_output().then(|| Vec::new().into()));
         sent as u64
     }

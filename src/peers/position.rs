@@ -10,7 +10,8 @@ use std::io;
 
 #[derive(Default)]
 pub(super) struct PositionFile {
-    /// Where the logs end with the windows that were fed, and with those that are in the stream. Empty: that is not known.
+    /// Where each core's log ends after the windows that were fed (`None`: no window since the last append to the stream), and
+    /// after those that are in the stream (empty: not known).
     fed: Option<Vec<LogEnd>>,
     streamed: Vec<LogEnd>,
     /// `None`: no record was written since the log was last off.
@@ -72,7 +73,7 @@ impl PositionFile {
     ) -> io::Result<()> {
         self.write(context, disk, position, ends, std::iter::empty())?;
         if let Some(file) = self.file.as_ref().filter(|_| syncs) {
-            // The next attempt takes the same slot.
+            // After a failure the count is taken back, so that the next attempt overwrites the same slot.
             disk.sync(file).inspect_err(|_| self.count -= 1)?;
             if !self.is_named {
                 disk.sync_directory(context.config.appenddirname.path()).inspect_err(|_| self.count -= 1)?;

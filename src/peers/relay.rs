@@ -2,7 +2,7 @@
 //! links that are [lent](super::lending) to it.
 //!
 //! Replies wait for these steps. Waking the thread, and being woken by it, costs several times as much. The core takes the
-//! queue's messages exactly as the thread would. It leaves all that may wait for a disk or needs the executor, and wakes the thread for that.
+//! queue's messages exactly as the thread would. It wakes the thread for any step that may wait for a disk or needs the executor.
 
 use super::Peers;
 use super::transport::Transport;
@@ -15,7 +15,8 @@ use kvshard::ShardId;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// More of the stream is worth a wake: the thread then sends it while the cores work on.
+/// With more queued bytes of the stream than this, a core wakes the thread, which then sends them while the cores continue their
+/// work.
 const RELAYED_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) struct SharedPeers<T> {
@@ -33,7 +34,7 @@ impl<T: Transport + Send + 'static> SharedPeers<T> {
         shared
     }
 
-    /// For the thread, which first ends the group's step that a core has begun.
+    /// Locks `Peers` for the peers thread. If a core has begun a step of the group and left the rest, finishes that step first.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Peers<T>> {
         let mut peers = wait::lock(&self.peers);
         if peers.majority.awaits_thread() {
@@ -81,7 +82,7 @@ impl<T: Transport> Peers<T> {
         None
     }
 
-    /// False: the thread has to go on.
+    /// Ends a round on `core`. Returns false if the peers thread has to finish it.
     fn end_round_on_core(&mut self, core: ShardId) -> bool {
         let awaited = self.end_round();
         if !self.transport.is_flushed() || self.majority.awaits_thread() {
@@ -111,7 +112,8 @@ impl<T: Transport> Peers<T> {
         (self.machine.endpoint().is_replica() || has_quick_record) && !self.machine.endpoint().primary().is_streaming()
     }
 
-    /// Applied parts make room for further ones, and the thread fetches those of a long stream.
+    /// Whether a core may handle this message. `Applied` makes room for further parts of the stream, so the thread has to handle
+    /// it unless the primary's connection is lent.
     fn may_relay(&self, message: &ToPeers) -> bool {
         match message {
             ToPeers::Applied { .. } => self.following.connection().is_some_and(|primary| self.transport.is_lent(primary)),

@@ -175,7 +175,7 @@ impl<T: Transport> Peers<T> {
     }
 }
 
-/// Holds the stream to its budget. Call this when the stream or the data has grown.
+/// Keeps the stream within its memory budget. Call this when the stream or the data has grown.
 pub(super) fn fit_memory(context: &Context, machine: &mut Replicator, outputs: &mut Vec<replicator::Output>) {
     if context.node.is_embedded() {
         return;

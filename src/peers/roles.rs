@@ -78,7 +78,7 @@ impl<T: Transport> Peers<T> {
         self.context.reply(asker, reply.unwrap_or_else(|error| error));
     }
 
-    /// An error is the reply for the client.
+    /// Passes a REPLICAOF to the state machine. An error is the reply for the client.
     fn order_replica_of(&mut self, primary: Option<PrimaryAddress>, asker: Option<Asking>) -> Result<(), Vec<u8>> {
         let ordered = self.machine.replica_of(self.context.now, primary.clone().map(address), &mut self.outputs);
         if ordered.is_ok() {
@@ -120,7 +120,7 @@ impl<T: Transport> Peers<T> {
         self.stream_on();
         self.machine.switched(self.context.now, self.context.node.replication.mode(), &mut self.outputs);
         self.step_confirmation();
-        // These wait for the cluster's new slot map too.
+        // The commands in `awaiting_role` also wait for the cluster's new slot map, so `settle` must not answer them yet.
         let awaiting_role = std::mem::take(&mut self.awaiting_role);
         self.settle();
         self.cluster.iter_mut().for_each(|member| member.switched(&self.context));

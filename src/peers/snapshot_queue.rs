@@ -23,7 +23,7 @@ impl SnapshotQueue {
         self.is_whole = false;
     }
 
-    /// Takes the coordinator's next step. Returns what the state machine has to hear of it.
+    /// Takes the coordinator's next step. Returns the input for the state machine, if there is one.
     pub(super) fn take(&mut self, node: &Node, step: SnapshotStep) -> Option<Input<'static>> {
         match step {
             SnapshotStep::Bytes(bytes) => {

@@ -42,7 +42,7 @@ impl SpillFile {
         self.opened.get().expect("only what was written is sent").file.clone()
     }
 
-    /// The disk's space is free when the last send from the file has ended.
+    /// Drops the file. Its disk space is freed when the last send from it has ended.
     pub(super) fn close(&mut self, context: &Context) {
         if self.opened.get().is_some() {
             context.node.worker.discard(std::mem::take(&mut self.opened));

@@ -15,7 +15,7 @@ pub(super) struct Waits {
 }
 
 impl Waits {
-    /// False: the client is answered at once.
+    /// Begins a WAIT or WAITAOF. Returns false if the client was answered at once.
     pub(super) fn begin(&mut self, context: &Context, machine: &Replicator, wait: Wait) -> bool {
         let offset = machine.written();
         let must_wait = !answered(context, machine, &wait, offset);

@@ -301,7 +301,8 @@ impl Check<'_> {
         }
     }
 
-    /// Moves the end of a file, whose commands begin at `start`, to the first thing that a start refuses.
+    /// Moves `checked.end` back to the first command or annotation that a node's start would refuse. The file's commands begin at
+    /// `start`.
     fn apply_rules_of_start(&mut self, checked: &mut Checked, start: u64, subject: &Subject<'_>) -> Result<(), Stop> {
         let read = read_as_start(subject.path, start..checked.end, subject.segment);
         let Reading { contents, damage, .. } =
@@ -464,7 +465,7 @@ impl Check<'_> {
     }
 }
 
-/// Where the part of a file ends that is to be kept.
+/// The end of the part of a file that is to be kept.
 struct Ending {
     end: u64,
     is_at_timestamp: bool,

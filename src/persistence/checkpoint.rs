@@ -29,7 +29,7 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// The line for a segment of so many bytes, with this digest.
+    /// The checkpoint's line, for a segment that has `bytes` bytes and this `digest` so far.
     pub(crate) fn line(self, bytes: u64, digest: u64) -> Vec<u8> {
         let Position { id, offset, db } = self.position;
         let role = if self.is_of_replica { "replica" } else { "primary" };
@@ -61,7 +61,7 @@ pub(crate) struct Trail {
     last_promotion: u64,
     is_edited: bool,
     sums: Vec<DigestSum>,
-    /// Of all commands, and of those up to the end of the last whole block.
+    /// The digest of all commands, and the digest of those up to the end of the last whole block.
     running_digest: u64,
     digest: u64,
 }
@@ -104,19 +104,20 @@ impl Trail {
     }
 }
 
-/// The newest checkpoint that counts.
+/// The newest checkpoint that every core's segments have.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Latest {
     pub position: Position,
-    /// No write follows.
+    /// No write follows the checkpoint, so the files hold exactly the data set of `position`.
     pub is_exact: bool,
-    /// Only a primary's stream follows.
+    /// Only commands from a primary's stream follow the checkpoint, so the node can fetch them again.
     pub is_refetchable: bool,
-    /// Where to cut the segments to return to it.
+    /// The offsets at which the segments must be cut to return to the checkpoint.
     pub cuts: BTreeMap<SegmentSeq, u64>,
 }
 
-/// `base`: the position of the base file, which stands before all `segments`, and its digest.
+/// Finds the newest valid checkpoint; `None`: there is none. `base`: the position of the base file, which stands before all
+/// `segments`, and its digest.
 pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents], recovery: &Recovery) -> Option<Latest> {
     let first = digests::first_unedited(segments)?;
     let (of_base, base) = base;
@@ -144,7 +145,8 @@ pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents]
     Some(latest)
 }
 
-/// Also returns, for each core, the index of the segment that has the checkpoint, and where.
+/// The newest checkpoint that all cores have. Also returns, for each core, the index of the segment that has it, and the offset
+/// at which its line ends.
 fn newest_complete(segments: &[Contents], recovery: &Recovery) -> Option<(Checkpoint, Vec<(usize, u64)>)> {
     let mut locations: BTreeMap<_, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
     for (index, segment) in segments.iter().enumerate().rev() {

@@ -23,8 +23,8 @@ pub(crate) fn cut_off(disk: &mut impl FileLayer, path: &Path, offset: u64) -> io
     Ok(kept)
 }
 
-/// Like [`cut_off`], for a disk without room for the copy. The rest waits in memory while the file is cut, and then takes the room that
-/// this has freed. Returns the file that has as much of it as fits, and the number of bytes that did not.
+/// Like [`cut_off`], for a disk without room for the copy. The rest is held in memory while the file is cut, and is then written
+/// to the space that the cut has freed. Returns the file that has as much of it as fits, and the number of bytes that did not.
 pub(crate) fn cut_off_in_place(disk: &mut impl FileLayer, path: &Path, offset: u64) -> io::Result<(PathBuf, u64)> {
     let mut file = File::options().read(true).write(true).open(path)?;
     let mut rest = Vec::new();

@@ -1,13 +1,13 @@
 //! Digests, by which a start tells whether the append-only files are as the node has written them.
 //!
 //! A segment's digest is the CRC-64 of its commands, without the annotations. A [checkpoint](super::checkpoint) has the digest of
-//! its own segment so far. Earlier segments are vouched for by a line in a later one:
+//! its own segment so far. A line in a later segment has the sum of the digests of earlier ones:
 //!
 //! ```text
 //! #KVSUM:<first>-<last> <sum>     of the segments with these sequence numbers
 //! ```
 //!
-//! A core writes that line for its previous segment. After a start it writes one for all that the start has loaded.
+//! A core writes that line for its previous segment. After a start it writes one for all segments that the start has loaded.
 
 use super::recovery::Contents;
 use super::segment::SegmentSeq;
@@ -19,7 +19,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 const PREFIX: &str = "#KVSUM:";
-/// So many bytes at each end of a base stand for it, if it ends with its own checksum.
+/// If a base ends with its own checksum, its digest covers only this many bytes at each end.
 const BASE_END_BYTES: u64 = 4 << 10;
 
 /// The digests of consecutive segments.
@@ -60,7 +60,7 @@ impl DigestSum {
         (self.first..=self.last).contains(&segment)
     }
 
-    /// `None`: a rewrite has replaced these segments.
+    /// Whether the segments that this sum covers still have it. `None`: a rewrite has replaced these segments.
     fn holds(self, segments: &[Contents]) -> Option<bool> {
         let first = segments.partition_point(|own| own.segment < self.first);
         let covered = segments[first..].iter().take_while(|own| self.covers(own.segment));
@@ -69,7 +69,7 @@ impl DigestSum {
     }
 }
 
-/// The index of the first segment from which on the positions in the files hold. Earlier ones were edited, and a later start has
+/// The index of the first segment from which on the checkpoints can be trusted. Earlier ones were edited, and a later start has
 /// loaded them as they are now. `None`: they were edited since the last start.
 pub(crate) fn first_unedited(segments: &[Contents]) -> Option<usize> {
     let mut edited: Option<(SegmentSeq, SegmentSeq)> = None;
@@ -98,7 +98,7 @@ pub(crate) struct BaseDigest {
 }
 
 impl BaseDigest {
-    /// That of a base which is not as it was written. No other admits it.
+    /// The digest for a base that was changed after it was written. No other digest [admits](BaseDigest::admits) it.
     pub(crate) const EDITED: BaseDigest = BaseDigest { seq: i64::MIN, digest: 0 };
 
     /// A file that cannot be read has the digest 0.

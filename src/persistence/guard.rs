@@ -1,8 +1,8 @@
 //! The rule that a node never overwrites a file that it has not loaded or written itself.
 //!
-//! The coordinator changes all files through a [`GuardedDisk`], so no way to a save, a rewrite or a full synchronization needs a check
-//! of its own. Snapshots, bases and manifests get their names by a rename, and segments are created under theirs. If another file has
-//! such a name, it is kept first. If that fails, so does the operation.
+//! The coordinator changes all files through a [`GuardedDisk`], so saves, rewrites and full synchronizations need no checks of
+//! their own. Snapshots, bases and manifests get their names by a rename, and segments are created under their final names. If an
+//! unknown file has such a name, it is first kept under another one. If that fails, so does the operation.
 //!
 //! ```text
 //! dump.rdb                                 ─▶ dump.rdb.ignored-1
@@ -10,7 +10,8 @@
 //! a manifest, and the files that it lists  ─▶ appendonlydir.ignored-1/
 //! ```
 //!
-//! What is kept gets hard links, which need neither time nor room, and leave the old files loadable until the new ones are complete.
+//! The files are kept by hard links, which need neither time nor room, and leave the old files loadable until the new ones are
+//! complete.
 //!
 //! The node knows its own files by their contents, because somebody may copy a backup over one, and some file systems do not keep the
 //! numbers of inodes.

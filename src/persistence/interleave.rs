@@ -30,13 +30,13 @@ impl Span {
 /// Where the reader of a segment stands in the order of its set.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Turn {
-    /// 0 before the first one, and the greatest number behind the last.
+    /// The number of the current window: 0 before the first window, and `u64::MAX` for commands after the last.
     window: u64,
     is_inside: bool,
 }
 
 impl Turn {
-    /// True: the annotation begins a window, before which other segments may have their turn.
+    /// Returns true if the annotation begins a window, before which other segments may have their turn.
     #[inline]
     pub(crate) fn note_line(&mut self, line: &[u8]) -> bool {
         if let Some(Opening { number, .. }) = Opening::parse(line) {
@@ -66,7 +66,8 @@ struct Cursor {
     file: Take<File>,
     reader: AofReader,
     turn: Turn,
-    /// The annotation that has ended its last turn, with its range.
+    /// The line that opens the segment's next window, with its range. It has been read, and is passed on at the segment's next
+    /// turn.
     opening: Option<(Vec<u8>, Range<u64>)>,
 }
 
@@ -94,7 +95,7 @@ impl Cursor {
         Ok(Cursor { file: file.take(range.end - range.start), reader, turn: Turn::default(), opening: None })
     }
 
-    /// False: the span has ended.
+    /// Passes on items up to the next window, or up to the commands after the last window. Returns false if the span has ended.
     fn read_turn(&mut self, chunk: &mut Vec<u8>, mut take: impl FnMut(&AofItem<'_>) -> io::Result<()>) -> io::Result<bool> {
         if let Some((line, Range { start, end })) = self.opening.take() {
             take(&AofItem::Annotation(Annotation { offset: start, end, line: &line, transaction: None }))?;

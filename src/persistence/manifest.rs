@@ -9,9 +9,10 @@
 //! file appendonly.aof.4.incr.aof seq 4 type i      sequence numbers go up
 //! ```
 //!
-//! Redis has one incremental file at a time. kvcore has one for each core, called a segment, and each is an entry of its own:
-//! to redis-server they are incremental files to be loaded one after the other, and as their keys are disjoint the order
-//! does not matter. A *generation* is what begins with one base: the segments opened at the base's cut and after.
+//! Redis has one incremental file at a time. kvcore has one for each core, called a segment, and each is an entry of its own. A
+//! start interleaves the segments of several cores by their [windows](super::windows). redis-server would load them one after the
+//! other, so a [guard](super::aof_reader::GUARD) stops it. A *generation* is one base and the segments that were opened at its
+//! cut or later.
 //!
 //! This module does not read the files themselves. Only [`store`] touches the disk, through [`FileLayer`].
 
@@ -60,7 +61,7 @@ pub(crate) enum BaseFormat {
 pub(crate) struct Entry {
     /// A name inside the append-only directory, never a path.
     pub name: Vec<u8>,
-    /// Not 0.
+    /// The file's sequence number; never 0.
     pub seq: i64,
     pub kind: Kind,
 }

@@ -1,4 +1,5 @@
-//! `majority.conf` speaks for the data files of one node, so a member has its directory for itself.
+//! Ties `majority.conf` to its node. The file describes the data files of one node, so a member locks its directory against other
+//! members.
 
 use super::disk::FileLayer;
 use crate::observe::log;
@@ -15,7 +16,7 @@ use std::sync::OnceLock;
 pub(crate) struct DirLock(OnceLock<Option<File>>);
 
 impl DirLock {
-    /// False: another node has it. A file system without locks refuses nobody.
+    /// Takes the lock. Returns false if another node holds it. On a file system without locks this always succeeds.
     pub(crate) fn take(&self) -> bool {
         if self.0.get().is_some() {
             return true;

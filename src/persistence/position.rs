@@ -33,7 +33,7 @@ const HEAD_BYTES: usize = 16;
 /// More of the stream than this is not kept. A replica that has missed it gets a full synchronization.
 pub(crate) const RECENT_BYTES_MAX: u64 = 256 << 10;
 
-/// The end of a core's log, behind a window.
+/// The end of a core's log after a window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LogEnd {
     pub segment: SegmentSeq,
@@ -50,7 +50,7 @@ pub(crate) struct PositionRecord {
     pub count: u64,
     pub position: Position,
     pub base: BaseDigest,
-    /// By core.
+    /// For each core, the end of its log at `position`.
     pub ends: Vec<LogEnd>,
     /// The stream's bytes before the position.
     pub recent: Vec<u8>,
@@ -138,7 +138,7 @@ impl PositionRecord {
         Some(commands)
     }
 
-    /// How a start can return to the record. `None`: the segments do not continue it.
+    /// The cuts by which a start can return to the record's position. `None`: the segments do not continue it.
     pub(crate) fn latest(&self, segments: &[(&Contents, &Path)]) -> Option<Latest> {
         let mut latest = Latest { position: self.position, is_exact: true, is_refetchable: false, cuts: BTreeMap::new() };
         for tail in self.tails(segments)? {
@@ -170,7 +170,7 @@ impl PositionRecord {
     }
 }
 
-/// What a segment has behind a record.
+/// The part of a segment that follows a record's position.
 struct Tail<'a> {
     own: &'a Contents,
     path: &'a Path,
@@ -178,7 +178,8 @@ struct Tail<'a> {
 }
 
 impl Tail<'_> {
-    /// `None`: the segment's digest shows that it was not the record's up to there.
+    /// Whether the tail has commands that change data. `None`: the digests show that the segment's earlier bytes are not those
+    /// that the record describes.
     fn has_commands(&self) -> Option<bool> {
         let mut digest = self.from.digest;
         let mut has_any = false;

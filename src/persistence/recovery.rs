@@ -21,7 +21,8 @@ pub(crate) struct Contents {
     pub after: Option<(SegmentSeq, u64)>,
     /// The segment's length up to the end of its last whole block.
     pub bytes: u64,
-    /// `--check-aof` is about to cut the segment at `bytes`. A block that it lacks then is lost, and no user has removed it.
+    /// `--check-aof` is about to cut the segment at `bytes`. A block that is missing after that cut counts as lost, not as
+    /// removed by a user.
     pub is_to_be_cut: bool,
     pub trail: Trail,
     pub windows: Windows,
@@ -135,8 +136,8 @@ impl Recovery {
     }
 }
 
-/// Cuts the segments that go on from what their core's previous one has lost, and applies the rules of earlier formats.
-/// `contents` lists each segment that was read, once, in manifest order.
+/// Cuts the segments whose core's previous segment has lost its end, and applies the rules of earlier formats. `contents` lists
+/// each segment that was read, once, in manifest order.
 pub(crate) fn recover(contents: &[Contents]) -> Result<Recovery, Disagreement> {
     let mut bytes: BTreeMap<SegmentSeq, u64> = contents.iter().map(|contents| (contents.segment, contents.bytes)).collect();
     let mut cuts = BTreeMap::new();

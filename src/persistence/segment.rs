@@ -1,6 +1,7 @@
 //! Encodes what one core appends to its segment: windows of effects, as commands.
 //!
-//! Adds what effects do not say: `#TS:<seconds>`, at most once a second and if enabled, SELECT, and the ends of a block:
+//! The encoder adds what the effects lack: `#TS:<seconds>`, at most once a second and if enabled, SELECT, and the ends of a
+//! block:
 //!
 //! ```text
 //! #TS:1700000000\r\n                 ┐ never inside a block: redis-check-aof --truncate-to-timestamp cuts here
@@ -40,7 +41,7 @@ pub(crate) enum Damage {
     /// A line of a record is missing, or at the wrong position.
     Sequence,
     Checksum,
-    /// Commands have no window, and later ones have.
+    /// Commands stand outside any window, although a window follows them.
     Unordered,
     /// The record was written for another segment.
     Elsewhere(SegmentSeq),

@@ -70,7 +70,7 @@ fn split_word(text: &[u8]) -> (&[u8], &[u8]) {
     text.split_at(memchr::memchr(b' ', text).unwrap_or(text.len()))
 }
 
-/// A number must leave room for the later ones.
+/// Parses a window's number, which must be low enough that later numbers cannot overflow.
 fn window_number(text: &[u8]) -> Option<u64> {
     number(text).filter(|number| (1..1 << 62).contains(number))
 }
@@ -84,18 +84,18 @@ pub(crate) fn ends_window(line: &[u8]) -> bool {
     line == CLOSING.trim_ascii_end() || line.starts_with(WHOLE_TO)
 }
 
-/// What one segment says about windows. Its size does not depend on theirs.
+/// What one segment says about windows. This summary has a fixed size, however many windows there are.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Windows {
     is_guarded: bool,
-    /// The `after` of the first one. `None`: there is none.
+    /// The `after` of the segment's first window. `None`: the segment has no window.
     start: Option<u64>,
     /// See [`Opening::earlier`].
     earlier: Option<SegmentSeq>,
     last: u64,
-    /// Those that are whole.
+    /// The number of complete windows.
     count: u64,
-    /// The last one is not whole.
+    /// The last window has begun, and its closing line has not been read.
     is_open: bool,
     /// The segment has all its windows up to this one.
     whole_to: u64,
@@ -174,7 +174,7 @@ pub(crate) fn last_number(contents: &[Contents]) -> u64 {
     contents.iter().map(|own| own.windows.highest()).max().unwrap_or(0)
 }
 
-/// The segments of the last set with windows that do not say yet that they have all of theirs.
+/// In the last set that has windows, the segments that do not state yet that they have all of their windows.
 pub(crate) fn unclosed(contents: &[Contents]) -> impl Iterator<Item = &Contents> {
     let last = last_number(contents);
     let set = sets(contents, |own| (own.line, own.bytes)).filter(|set| set.iter().any(|own| own.windows.any())).last();
@@ -194,7 +194,7 @@ pub(crate) fn cut_to_prefix(contents: &[Contents], paths: &[&Path], cuts: &mut B
         until_cut.map(|later| windows[later].whole_to).max().unwrap_or(0)
     };
     let emptied = contents.iter().filter(|own| own.bytes == 0).count();
-    // The last window so far, and up to which one the sets since then have lost none.
+    // The last window of the sets so far, and the number up to which the sets from that window's on are known to have lost none.
     let mut previous: Option<u64> = None;
     let mut intact_since = u64::MAX;
     let mut end = 0;
@@ -234,7 +234,8 @@ pub(crate) fn cut_to_prefix(contents: &[Contents], paths: &[&Path], cuts: &mut B
     Ok(())
 }
 
-/// Reads a set again, and cuts it behind the first window after `intact` that is missing or torn. False: none is, or none follows.
+/// Reads a set again, and cuts it behind the first window after `intact` that is missing or torn. Returns false if there is no
+/// such window, or no window follows it.
 fn cut_at_gap(set: &[Contents], paths: &[&Path], intact: u64, cuts: &mut BTreeMap<SegmentSeq, u64>) -> io::Result<bool> {
     let span = |(own, path): (&Contents, &&Path)| Span::of(path, *cuts.get(&own.segment).unwrap_or(&own.bytes));
     let spans: Vec<Span> = set.iter().zip(paths).map(span).collect();

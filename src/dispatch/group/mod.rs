@@ -1,8 +1,9 @@
-//! Groups: the transactions that a core's connections begin in one slice, and that may lose their position in the order, take it together.
+//! Groups: transactions that a core's connections begin in one slice, and that may lose their position in the order, are posted
+//! together.
 //!
 //! A core has one open group of each [`GroupKind`]. A transaction joins it, and reserves the sequence number of its reply; its
-//! connection does not wait. The groups are closed and posted at the end of the slice, or once they are expected to take one. One
-//! that needs all shards stays open while the previous one waits for them.
+//! connection does not wait. The groups are closed and posted at the end of the slice, or once their work is expected to take a
+//! whole slice. A group that needs all shards stays open while the previous one waits for them.
 //!
 //! A connection's commands keep their order. While one of its transactions is unanswered, its later commands join a group too, or
 //! wait: see [`route`](super::route).
@@ -37,14 +38,14 @@ use crate::dispatch::txn::Transactions;
 use crate::dispatch::txn::task::{Body, Group};
 use crate::exchange::ConnectionId;
 
-/// A group is closed when it has so many transactions, or commands of so many bytes.
+/// A group is closed when it has this many transactions, or commands of this many bytes.
 const TRANSACTIONS_MAX: usize = 512;
 const BYTES_MAX: usize = 256 << 10;
 
 /// A core's open groups.
 #[derive(Default)]
 pub(crate) struct Groups {
-    /// By [`GroupKind`].
+    /// The open group of each [`GroupKind`], if there is one.
     open: [Option<Open>; GroupKind::ALL.len()],
     /// How many groups of each kind were closed so far.
     closed: [u32; GroupKind::ALL.len()],
@@ -112,7 +113,7 @@ impl Groups {
         let has_joined = |joined: Joined| joined.kind == kind && self.is_open(joined);
         kind != GroupKind::AllShards
             && slice.is_filled_by(slice.transaction.of(group.len()))
-            // A later group could overtake this one.
+            // A connection that has joined this group must stay in it, because a later group could overtake this one.
 && !connections[index].joined.is_some_and(has_joined)
     }
 

@@ -1,8 +1,8 @@
-//! Divides the primary's stream among the shards ahead of its turn, on any core.
+//! Divides parts of the primary's stream among the shards in advance, on any core.
 //!
 //! Parsing, hashing and copying a command cost as much as running a simple one. So the cores take turns in making rounds of a
-//! part's commands, and the first core only posts these in order. It reads the other commands as any client's, and so a round's too if the
-//! node's state has come to demand another route.
+//! part's commands, and the first core only posts these in order. The first core reads the remaining commands like any client's.
+//! It also reads a prepared round's commands in that way if the node's state has changed so that they need another route.
 
 use super::Groups;
 use crate::acl::Selected;
@@ -32,9 +32,9 @@ use kvshard::keyspace::links::KnownLinks;
 use kvshard::{Args, Flags, ShardId};
 use std::ops::Range;
 
-/// Fewer transactions are not worth a round of their own. Few in tests, so that the simulated node has such rounds.
+/// The least number of transactions for which a round is prepared. Low in tests, so that the simulated node has such rounds.
 const RUN_MIN: usize = if cfg!(test) { 2 } else { 16 };
-/// In place of a connection.
+/// A placeholder for the connection, until the round is addressed to the primary's.
 const NOBODY: Origin = Origin { core: ShardId::FIRST, index: ConnectionId(u32::MAX), generation: u32::MAX, seq: 0 };
 
 /// Consecutive commands of the stream.
@@ -43,13 +43,13 @@ pub(crate) struct Stretch {
     pub divided: Option<DividedRun>,
 }
 
-/// Transactions that all fall into fragments.
+/// A round that was prepared from consecutive transactions, each of which can run as fragments.
 pub(crate) struct DividedRun {
     round: Box<Round>,
     /// The selected database before and after them.
     first_db: u32,
     last_db: u32,
-    /// The links at the time at which none of the commands had any.
+    /// The state of the node's links between keys when the round was prepared. No command used a linked key then.
     known_links: KnownLinks,
 }
 
@@ -58,7 +58,8 @@ impl DividedRun {
         DividedRun { round: Round::unread(), first_db: db, last_db: db, known_links }
     }
 
-    /// Whether the client is in the state that was assumed. A part may begin within MULTI.
+    /// Whether the primary's client and the links are in the state for which the round was prepared. A part may begin within
+    /// MULTI.
     pub(crate) fn continues(&self, client: &Client, hasher: &KeyHasher) -> bool {
         self.known_links == hasher.links().known_now() && !client.in_multi() && client.session.db == self.first_db
     }
@@ -118,7 +119,8 @@ struct StreamReader<'a> {
 type Queued<'a> = (&'static Registered, &'a [u8], Range<usize>, Option<KeyHint>);
 
 impl StreamReader<'_> {
-    /// Reads transactions up to and including the first that does not fall into fragments. Returns those before it.
+    /// Reads transactions up to and including the first that cannot run as fragments. Returns the byte range and the round of
+    /// those before it.
     fn next_run(&mut self, view: &CoreView, session: &mut Session) -> (Range<usize>, DividedRun) {
         session.known_links = view.hasher().links().known_now();
         let mut run = DividedRun::new(*session);
@@ -149,7 +151,8 @@ impl StreamReader<'_> {
         };
     }
 
-    /// Fills the queue, which stays empty for SELECT. Returns whether the commands are those of an EXEC; `None`: they need another route.
+    /// Reads the next command or MULTI block into `queue`, which stays empty for SELECT. Returns whether the commands are those
+    /// of an EXEC; `None`: they need another route.
     fn next_transaction(&mut self, view: &CoreView, session: &mut Session) -> Option<bool> {
         self.queue.clear();
         self.ranges.clear();

@@ -10,7 +10,8 @@ use kvconfig::Config;
 use kvshard::Args;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// A line that waits for the core with its client's connection. If no core has that, the line is written without an address.
+/// An audit line that is sent to the other cores, so that the core with the client's connection can add the address. If no core
+/// has the connection, the line is written without an address when this is dropped.
 struct Unaddressed {
     record: Mutex<Option<Box<Record>>>,
     answered: Answered,

@@ -12,7 +12,8 @@ use kvheap::{Account, budget};
 use kvreplication::merge::RunKind;
 use kvshard::ShardId;
 
-/// The replies of so many rounds fit into the clients' memory, apart from the last one of each shard and the first of each run.
+/// A shard withholds reads so that the replies of this many rounds fit into the clients' memory budget. Each shard's last reply
+/// and each run's first reply may exceed that.
 const ROUNDS_PER_BUDGET: usize = 4;
 
 impl Host {
@@ -84,7 +85,8 @@ impl Host {
         None
     }
 
-    /// Whether a read of a [tail](crate::core::link::tail) is left for later. The first of a run never is, so that the client advances.
+    /// Whether the shard skips this read of a [tail](crate::core::link::tail), for the origin core to send again later. It never
+    /// skips the first read of a run, so that the client makes progress.
     #[inline]
     fn withholds(&self, from: ShardId, batch: &Batch, share: &Share, step: u32) -> bool {
         let bytes_max = || match cfg!(test) {
@@ -106,7 +108,8 @@ impl Host {
         }
     }
 
-    /// Returns a batch to core `from`. If steps are left, the replies so far go ahead, and the batch stays the next message.
+    /// Returns a batch to core `from`. If steps are left, the replies so far go ahead, and the batch is put back as this core's
+    /// next message.
     pub(crate) fn end_batch(&mut self, from: ShardId, mut batch: Box<Batch>, began: u64) {
         self.end_charging();
         self.end_run();
@@ -121,7 +124,7 @@ impl Host {
         self.mesh.answer(from, Answer::Replies(replies));
     }
 
-    /// Takes back a batch that core `from` has run, and delivers the replies that are complete with it.
+    /// Takes back a batch that core `from` has run, and delivers the replies that it completes.
     pub(crate) fn take_batch(&mut self, from: ShardId, mut batch: Box<Batch>) {
         self.slice.command.note(batch.nanos, batch.len());
         let invalidations = std::mem::take(&mut batch.replies.invalidations);

@@ -1,7 +1,7 @@
 //! Tells the core's [ledger](crate::core::usage) whose commands run, and by how much they make the data grow.
 //!
-//! The allocator's count is read before and after a run of commands. It belongs to a thread, so a run has to end before the host
-//! can go to another one. What eviction frees meanwhile is no part of the growth.
+//! The allocator's count is read before and after a run of commands. That count is per thread, so a run has to end before the
+//! host can move to another thread. What eviction frees meanwhile is no part of the growth.
 
 use super::Host;
 use crate::acl::UserId;
@@ -10,16 +10,16 @@ use crate::core::usage::Usage;
 use crate::observe::memory;
 use kvshard::keyspace::ClientId;
 
-/// For so long after the core has last found the memory full, new data counts as displacing other data.
+/// For this long after the core has last found the memory full, new data counts as displacing other data.
 const FULL_NANOS: u64 = 1_000_000_000;
-/// After a run that has added so much, the core looks whether the run itself has filled the memory.
+/// After a run that has added this many bytes, the core checks whether the run itself has filled the memory.
 const LARGE_GROWTH_BYTES: u64 = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct GrowthMeter {
-    /// The user of the run that is under way, and the reading at its beginning.
+    /// The user of the current run, and the thread's count of data bytes when it began. `None`: no run is under way.
     run: Option<(UserId, i64)>,
-    /// By the core's clock.
+    /// Until this time on the core's clock, the memory counts as full.
     full_until_nanos: u64,
 }
 
@@ -38,7 +38,8 @@ impl Host {
         self.growth.run = Some((user, self.read_meter()));
     }
 
-    /// The same, unless a run of that user is under way. For a client's input, at whose end the run ends.
+    /// Like [`Host::begin_charging`], but continues the current run if it has the same user. Used for a client's input; the run
+    /// ends with that input.
     #[inline(always)]
     pub(crate) fn keep_charging(&mut self, user: UserId) {
         if !matches!(self.growth.run, Some((running, _)) if running == user) {
@@ -56,7 +57,7 @@ impl Host {
         }
     }
 
-    /// A blocked client of this core gets `reply` from the shard of its keys.
+    /// Charges the user of a blocked client of this core, which the shard of its keys has served with `reply`.
     pub(crate) fn charge_served(&mut self, client: ClientId, nanos: u32, reply: &[u8]) {
         let core = &mut self.core;
         let Some(index) = core.connections.of_client(client) else { return };

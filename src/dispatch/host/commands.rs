@@ -27,7 +27,7 @@ use kvshard::{Args, Error, Flags, Reply, Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The flags that any, and that all, of some commands have.
+/// The union (`any`) and the intersection (`all`) of the flags of some commands.
 #[derive(Clone, Copy)]
 pub(crate) struct Demands {
     pub any: Flags,
@@ -62,8 +62,8 @@ impl Host {
         self.queue_work(Work::Command { item: Item { rank: self.next_rank(), ..item }, args: args.to_buf() });
     }
 
-    /// Runs one command, other than a script, on this core's shard for a connection of core `from`. Appends its reply to `out`, and
-    /// returns what has to go with that.
+    /// Runs one command, other than a script, on this core's shard for a connection of core `from`. Appends its reply to `out`,
+    /// and returns the reply's extras, if it has any.
     #[inline(always)]
     pub(super) fn run_sent(
         &mut self,
@@ -126,7 +126,8 @@ impl Host {
         refusal.or_else(|| self.lack_of_memory(any.has(Flags::DENYOOM)))
     }
 
-    /// The error for a client's work that would change more stored values than the memory holds, while the tier cannot take them back.
+    /// Returns the out-of-memory error if the tier accepts no changed values, and the stored values that a client's work would
+    /// change do not fit into memory.
     #[inline]
     pub(crate) fn refusal_of_changes(&mut self, changed_bytes: impl FnOnce(&Store) -> u64) -> Option<Error> {
         let view = &self.core.view;

@@ -20,7 +20,8 @@ use kvshard::shard::READ_ONLY;
 use kvshard::{Flags, Reply, Request};
 use std::ops::Range;
 
-/// Short in tests, so that the simulated node has such replies.
+/// From this many bytes on, a batch's fragment replies are shared with the clients' output instead of copied. Low in tests, so
+/// that the simulated node has such replies.
 const SHARED_REPLIES_MIN: usize = if cfg!(test) { 24 } else { 128 << 10 };
 
 impl Host {
@@ -91,12 +92,13 @@ impl Host {
         if self.core.view.conditions().memory_limited
             && fragments.iter().any(|fragment| fragment.op.command.flags().has(Flags::DENYOOM))
         {
-            // The origin core has admitted the fragments, so they run whatever comes of this.
+            // The origin core has admitted the fragments, so they run even if eviction frees nothing.
             let _room = self.evict(Evictor::free_memory);
         }
     }
 
-    /// Gives the order the commands that were divided among the shards.
+    /// Records the original form of the commands that were divided among the shards, so that the window can replace their
+    /// fragments with it.
     #[inline]
     pub(super) fn add_undivided(&mut self, Batch { terms, undivided, undivided_steps, .. }: &Batch) {
         if !undivided.is_empty() {

@@ -85,7 +85,7 @@ impl Host {
         self.runs_late
     }
 
-    /// Goes on with postponed work, and with barriers whose time has come. Call this once a turn.
+    /// Retries postponed work, and withdraws or retries the barriers whose deadline has passed. Call this once a turn.
     #[inline]
     pub(crate) fn poll_locks(&mut self) {
         if self.queue.collect_fetched() || self.queue.has_work() || self.queue.locks().has_backlog() || self.queue.is_frozen() {
@@ -119,7 +119,8 @@ impl Host {
         }
     }
 
-    /// Ends work that does not get its locks. A job runs without them. `error`: `None` for a barrier that may come again.
+    /// Answers work that was withdrawn from the queue without getting its locks. A job runs without them. `error` is `None` for a
+    /// barrier that its origin core may send again.
     #[cold]
     fn reject(&mut self, work: Work, error: Option<&Error>) {
         self.end_wait(work.is_followed_write());
@@ -143,7 +144,7 @@ impl Host {
         }
     }
 
-    /// Hands over what a transaction needs; it is locked for that transaction already.
+    /// Sends a transaction the entries or the shard that it has asked for. They are locked for it already.
     fn grant(&mut self, ticket: Ticket, Acquire { from: id, scope, check_watch, is_followed, rank, .. }: Acquire) {
         if is_followed {
             self.await_release(ticket);
@@ -170,7 +171,8 @@ impl Host {
         self.mesh.grant(id.core, Answer::Granted(Box::new(grant)));
     }
 
-    /// Takes the shard from the core, after passing on what others must know of it while it is away. Panics if it is away already.
+    /// Takes the shard out of the core. First passes on its invalidations, its eviction candidate and its effects, which cannot
+    /// be read while it is away. Panics if it is away already.
     pub(crate) fn take_shard(&mut self) -> Box<Shard> {
         let core = &mut self.core;
         invalidate::collect(core, &mut self.mesh);
@@ -214,7 +216,7 @@ impl Host {
         self.grant_locks();
     }
 
-    /// Puts back what a transaction has returned, and unlocks it.
+    /// Puts back the entries or the shard that a transaction has returned, and releases its locks.
     fn put_back(&mut self, ticket: Ticket, returned: Returned) {
         match returned {
             Returned::Shard { shard, freeze } => {

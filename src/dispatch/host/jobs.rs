@@ -1,4 +1,4 @@
-//! Jobs: closures that a node command, or this core itself, runs on a core once that has what they [need](Needs).
+//! Jobs: closures that a node command, or this core itself, runs on a core once their [`Needs`] are met there.
 
 use super::Host;
 use crate::core::command::{Needs, Sliced};
@@ -20,16 +20,16 @@ type WaitingJob = (JobTarget, Needs, Job);
 /// The jobs that wait for something other than locks.
 #[derive(Default)]
 pub(crate) struct WaitingJobs {
-    /// They wait until the connections that are moving to this core have arrived.
+    /// Jobs that wait until the connections that are moving to this core have arrived.
     for_arrivals: Vec<WaitingJob>,
     for_next_turn: Vec<WaitingJob>,
-    /// They wait for the turn after the next, which reads the sockets.
+    /// Jobs that wait for the turn after the next, which reads the sockets.
     for_input: Vec<WaitingJob>,
-    /// They wait for their next slice.
+    /// Jobs that run in slices and wait for their next one.
     unfinished: VecDeque<(JobTarget, Job)>,
-    /// They wait for reads from the tier.
+    /// Jobs that wait for reads from the tier.
     fetching: Vec<(JobTarget, Job, Arc<Fetches>)>,
-    /// `None` until it is first needed.
+    /// The job that does a slice of the search indexes' upkeep. `None` until it is first needed.
     index_upkeep: Option<Job>,
 }
 
@@ -168,7 +168,7 @@ pub(super) fn keep_up_indexes(host: &mut Host) -> bool {
         let is_out_of_memory = host.lack_of_memory(true).is_some();
         search::set_out_of_memory(&mut host.core.store, is_out_of_memory);
     }
-    // The queue has the only other reference.
+    // A second reference to the job means that it is still in the queue.
     if !search::has_upkeep(&host.core.store) || host.jobs.index_upkeep.as_ref().is_some_and(|job| Arc::strong_count(job) > 1) {
         return false;
     }

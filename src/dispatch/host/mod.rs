@@ -1,7 +1,7 @@
 //! The host of a shard: runs commands, fragments and jobs on it, and grants its keys to transactions.
 //!
-//! The host has everything that this takes, and no interpreter, so it is `Send`: another core may [`steal`] its work. It hands
-//! scripts to its caller, and leaves what concerns this core's waiting clients and transactions as `Event`s.
+//! The host owns all state for this work but no Lua interpreter, so it is `Send`, and another core may [`steal`] its work. It
+//! returns scripts to its caller, and emits an `Event` for anything that concerns this core's waiting clients and transactions.
 
 mod audit;
 mod batches;
@@ -95,7 +95,7 @@ impl Host {
         }
     }
 
-    /// Begins a [slice](super::mesh::slice), and reads the time by which its commands go.
+    /// Begins a [slice](super::mesh::slice), and reads the clock for its commands.
     #[inline]
     pub(crate) fn begin_slice(&mut self) {
         self.core.view.time.refresh();
@@ -115,7 +115,7 @@ impl Host {
         let (from, message) = (!self.mesh.has_handled(end)).then(|| self.mesh.next_if(fits))??;
         self.core.requests.is_turn_due |= !message.is_routine();
         if matches!(message, Message::Answer(_)) {
-            // The client's next command follows everything that the answer may show.
+            // The client's next command must rank after every change that the answer may show.
             self.arrive(u32::MAX);
             self.end_run();
         }
@@ -273,7 +273,7 @@ impl Host {
         self.mesh.has_events() | self.queue.has_scripts() | self.core.connections.has_claimed()
     }
 
-    /// The sum of the reports of the host's rooms, each of which has to be named here.
+    /// Combines the reports of the host's rooms. The pattern lists every field, so that a new room cannot be forgotten.
     #[inline]
     pub(crate) fn outlook(&self) -> Outlook {
         let Host {

@@ -8,21 +8,22 @@ use kvreplication::merge::{Rank, RunKind};
 
 #[derive(Default)]
 pub(super) struct Ranking {
-    /// Behind the last work that has arrived.
+    /// The rank just after the last work that has arrived on this core.
     arrived: Rank,
-    /// The rank of what the core does by itself: its own clients' commands, expiry, eviction. It follows `arrived`, but stays
-    /// ahead of a barrier that waits.
+    /// The rank of the work that the core does by itself: its own clients' commands, expiry, eviction. It follows `arrived`, but
+    /// stays ahead of a barrier that waits.
     own: Rank,
-    /// How many writes wait here whose successors may have run elsewhere.
+    /// The number of writes that wait on this core while later commands of their clients may have run elsewhere. The core is open
+    /// while this is not 0.
     overtaken: usize,
-    /// A script has the shard, and counts as overtaken.
+    /// A script has taken the shard, and is counted in `overtaken`.
     has_script: bool,
-    /// The transactions that hold keys here, and count as overtaken.
+    /// The transactions that hold keys of this shard and are counted in `overtaken`.
     followed: Vec<Ticket>,
 }
 
 impl Host {
-    /// The rank of transaction `txn` of the post that is being handled.
+    /// Notes the arrival of transaction `txn` of the post that is being handled, and returns its rank.
     #[inline]
     pub(crate) fn arrive(&mut self, txn: u32) -> Rank {
         let rank = Rank { post: self.mesh.handled_post(), txn, command: 0 };
@@ -41,7 +42,7 @@ impl Host {
         self.core.journal.begin_run(&self.core.store, rank, kind);
     }
 
-    /// Call this after work with a rank has run, or a message was handled.
+    /// Gives further effects the core's own rank again. Call this after work with a rank has run, or a message was handled.
     #[inline]
     pub(crate) fn end_run(&mut self) {
         if !self.queue.locks().has_backlog() {
@@ -89,7 +90,7 @@ impl Host {
         self.core.journal.end_part(&self.core.view, &mut self.core.store, marker, self.ranking.overtaken > 0);
     }
 
-    /// Whether something has to be posted, or the order has to hear of something.
+    /// Whether this core has messages to post, parts or windows to deliver, or changes that need a place.
     #[inline]
     pub(crate) fn has_outgoing(&self) -> bool {
         self.mesh.has_outgoing() || self.core.journal.has_news(&self.core.view) || self.need() != PlaceNeed::None
@@ -100,7 +101,7 @@ impl Host {
         self.core.journal.need(&self.core.store, self.ranking.overtaken > 0)
     }
 
-    /// Posts the requests and grants. What this core has done so far has its place afterwards.
+    /// Posts the requests and grants. Afterwards, all of this core's changes so far have a place.
     pub(crate) fn post_requests(&mut self) {
         self.core.seal();
         let view = &self.core.view;

@@ -2,9 +2,10 @@
 //!
 //! Waking a core and waiting for its answer costs more than dozens of commands, and under light load most cores sleep most of the
 //! time. The thief reads the sleeper's mailbox and writes its log exactly as the sleeper would, so stealing adds no rule to the
-//! protocol. It cannot reach what needs the sleeper's own thread (Lua, sockets, the ring), and wakes the sleeper for that. A sleeper
-//! that wakes meanwhile waits until the thief is done, so the thief stays for one [slice](crate::dispatch::mesh::slice). It leaves
-//! commands that may take longer to the sleeper, as its own clients would wait for them.
+//! protocol. It cannot do work that needs the sleeper's own thread (Lua, sockets, the ring), and wakes the sleeper for such work.
+//! A sleeper that wakes meanwhile waits until the thief is done, so the thief stays for one
+//! [slice](crate::dispatch::mesh::slice). The thief leaves commands that may take longer to the sleeper, because the thief's own
+//! clients would have to wait for them.
 
 use super::Host;
 use crate::core::registry::Plan;

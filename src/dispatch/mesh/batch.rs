@@ -24,30 +24,31 @@ use kvshard::keyspace::{ClientId, Key};
 use kvshard::{Args, Effects, Error, Shard, ShardId};
 use std::ops::Range;
 
-/// So many keys are prefetched together. More would push each other out of the TLB.
+/// The number of keys that are prefetched together. More would push each other out of the TLB.
 const PREFETCHED_KEYS: usize = 32;
-/// Replies stay in their batch for the walk while they have at most so many bytes for each op. Few in tests, so that the simulated
-/// node has both ways.
+/// Replies stay in their batch until the walk only while they average at most this many bytes for each op. Low in tests, so that
+/// the simulated node takes both paths.
 const WALKED_REPLY_BYTES_MAX: usize = if cfg!(test) { 24 } else { 2 << 10 };
 
 #[derive(Default)]
 pub(crate) struct Batch {
     pub terms: Terms,
     pub args: Arena,
-    /// In the order in which they run.
+    /// The shard's shares of the round's runs, in the order in which they are executed.
     pub shares: Vec<Share>,
     pub ops: Vec<Op>,
     pub fragments: Vec<Fragment>,
-    /// The hashes of the keys of the fragments that can have several, without names.
+    /// The keys of the fragments that can have several keys, for prefetching. Each has its slot and hash, but not its name.
     pub keys: Vec<Key<'static>>,
-    /// In the order of their steps.
+    /// The watches of the batch's transactions, sorted by step.
     pub watches: Vec<Watch>,
-    /// The writes that were divided among shards, for replicas, each with its step and its number.
+    /// The original form of the writes that were divided among shards, for the log and the replicas; and for each its step and
+    /// its [`Fragment::number`].
     pub undivided: Effects,
     pub undivided_steps: Vec<(u32, u32)>,
-    /// What the batch counts against the sender's [`Mesh::is_full`](super::Mesh::is_full), bytes.
+    /// The bytes that the batch counts against the sender's limit; see [`Mesh::is_full`](super::Mesh::is_full).
     pub weight: usize,
-    /// A script needs the interpreter of the shard's own thread.
+    /// The batch has a script, which needs the interpreter of the shard's own thread.
     pub has_scripts: bool,
 
     /// How many shares and ops have been run or queued, and how long that has taken, nanoseconds.
@@ -56,7 +57,8 @@ pub(crate) struct Batch {
     pub nanos: u64,
     /// The length of all its replies so far, with their shared parts.
     pub reply_bytes: usize,
-    /// The replies to the ops that did not have to wait. They have no items as long as `ends` has them all.
+    /// The replies to the ops that did not have to wait. Their `items` are empty until the batch is itemized; before that, `ends`
+    /// delimits them.
     pub replies: Replies,
     /// Where the reply to each op ends. Empty once the batch is [itemized](Batch::itemize).
     ends: Vec<u32>,
@@ -64,26 +66,26 @@ pub(crate) struct Batch {
     /// How many ops and fragments have been prefetched.
     prefetched_ops: usize,
     prefetched_fragments: usize,
-    /// One for each fragment that has been run or queued.
+    /// One result for each fragment that has been run or queued.
     pub results: Vec<FragmentResult>,
     pub fragment_replies: Vec<u8>,
-    /// Takes the place of `fragment_replies` if these are very long, so that the clients' output can share them.
+    /// Replaces `fragment_replies` if these are very long, so that the clients' output can share them.
     pub long_replies: Bytes,
     /// Why the fragments that are [`FragmentEnd::Refused`] did not run.
     pub refusal: Option<Error>,
     /// Some fragments are [`FragmentEnd::Queued`].
     pub has_queued: bool,
-    /// The batch is a barrier that has given up; nothing has run.
+    /// The batch reads whole databases, and has stopped waiting for the shard's locks. None of its fragments has run.
     pub is_withdrawn: bool,
 }
 
-/// What a batch knows of its round.
+/// The properties of a round, of which each of its batches has a copy.
 #[derive(Clone, Copy)]
 pub(crate) struct Terms {
     pub round: PendingId,
     /// The batch's position in the round. `None`: it has the fragments of one transaction, which had to wait.
     pub position: Option<u32>,
-    /// The time by which all fragments go, milliseconds since 1970.
+    /// The time that all fragments use as the current time, milliseconds since 1970.
     pub now: i64,
     /// The rank of the first step. The shard fills in the post.
     pub rank: Rank,
@@ -93,10 +95,10 @@ pub(crate) struct Terms {
     pub replica_read_only: bool,
 }
 
-/// What consecutive steps of one connection have in common.
+/// The properties that the steps of a run (consecutive steps of one connection) have in common.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StepRun {
-    /// That of the first step's reply.
+    /// The destination of the first step's reply.
     pub origin: Origin,
     pub session: Session,
     /// See the fields of [`Item`].
@@ -114,7 +116,7 @@ pub(crate) struct StepRun {
 }
 
 impl StepRun {
-    /// For the connection's youngest step.
+    /// The run for the step whose reply the connection has reserved last.
     #[inline]
     pub(crate) fn of(origin: Origin, connection: &Connection, is_followed: bool) -> StepRun {
         let output = &connection.link.output;
@@ -122,7 +124,7 @@ impl StepRun {
         StepRun { expected_bytes: output.expected_bytes(), ..run }
     }
 
-    /// For steps behind which their connection goes on.
+    /// A run that does not stall its connection.
     #[inline]
     pub(crate) fn new(origin: Origin, session: Session, is_followed: bool, is_silent: bool) -> StepRun {
         StepRun {
@@ -154,7 +156,7 @@ pub(crate) struct Share {
 #[derive(Clone, Copy)]
 pub(crate) struct Op {
     pub command: &'static Registered,
-    /// Its only key.
+    /// The command's key, if it has exactly one and the origin core has hashed it.
     pub key: Option<KeyHint>,
     pub span: Span,
     pub step: u32,
@@ -165,15 +167,16 @@ pub(crate) struct Op {
 #[derive(Clone, Copy)]
 pub(crate) struct Fragment {
     pub op: Op,
-    /// Its part of [`Batch::keys`], which may lack the last of its keys.
+    /// The fragment's range in [`Batch::keys`]. A fragment with many keys has only its first ones there.
     pub keys: (u32, u32),
-    /// Its command's position among those of the round's transactions, and its own among their fragments.
+    /// `number`: the index of the fragment's command among the commands of all the round's transactions. `position`: the
+    /// fragment's index among all the round's fragments.
     pub number: u32,
     pub position: u32,
     pub known_links: KnownLinks,
     /// The transaction has a command that writes, here or elsewhere.
     pub writes: bool,
-    /// It may have fragments on other shards.
+    /// The transaction writes, and has fragments on other shards too.
     pub is_divided: bool,
     #[cfg(test)]
     pub txn_id: u64,
@@ -183,7 +186,7 @@ pub(crate) struct Fragment {
 pub(crate) struct Watch {
     pub step: u32,
     pub client: ClientId,
-    /// With their databases.
+    /// The watched keys, each with its database.
     pub keys: Vec<(usize, Box<[u8]>)>,
 }
 
@@ -197,7 +200,7 @@ pub(crate) struct FragmentResult {
     pub end: FragmentEnd,
 }
 
-/// What has become of a fragment.
+/// The outcome of a fragment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FragmentEnd {
     Ran,
@@ -213,7 +216,7 @@ pub(crate) enum FragmentEnd {
     Withheld,
 }
 
-/// A script, or a command that has to wait on its shard, with all that it needs apart from its batch.
+/// A script, or a command that has to wait on its shard, with the context that it needs to run outside its batch.
 #[derive(Clone, Copy)]
 pub(crate) struct Item {
     pub origin: Origin,
@@ -223,7 +226,7 @@ pub(crate) struct Item {
     pub may_restart: bool,
     /// The command is a script that may use undeclared keys. If it has to wait, it waits until no key of the shard is locked.
     pub is_barrier: bool,
-    /// The first key's argument index and table position, if the sender has computed them.
+    /// The first key's argument index, slot and hash, if the sender has computed them.
     pub key: Option<KeyHint>,
     /// Later commands of its client may run on other shards before it does.
     pub is_followed: bool,
@@ -236,7 +239,7 @@ impl Item {
         self.is_barrier && !self.may_restart
     }
 
-    /// Whether the command may write, and is followed.
+    /// Whether the command may write, and later commands of its client may run before it.
     #[inline]
     pub(crate) fn is_followed_write(&self) -> bool {
         self.is_followed && self.command.flags().any(MAY_WRITE)
@@ -325,7 +328,7 @@ impl Batch {
         }
     }
 
-    /// The same before the fragments up to `end` run.
+    /// Like [`Batch::prefetch_ops`]; call it before the fragments up to `end` run.
     #[inline]
     pub(crate) fn prefetch_fragments(&mut self, store: &Store, end: usize) {
         let Some(shard) = store.shard().filter(|_| end > self.prefetched_fragments) else { return };
@@ -470,12 +473,12 @@ impl Batch {
         LockRequest::Keys(ids)
     }
 
-    /// For such a batch: whether it writes, and later commands can overtake it on other shards.
+    /// For a batch that waits as a whole: whether it writes, and later commands can overtake it on other shards.
     pub(crate) fn is_followed_write(&self) -> bool {
         self.shares[0].run.is_followed && self.fragments[0].writes
     }
 
-    /// For such a batch: whether the shard may refuse it although other shards run theirs.
+    /// For a batch that waits as a whole: whether the shard may refuse it although other shards run theirs.
     pub(crate) fn may_fail(&self) -> bool {
         !self.fragments.iter().any(|fragment| fragment.writes && fragment.is_divided)
             && self.shares.iter().all(|share| !share.run.session.is_loader)

@@ -4,18 +4,19 @@ use kvheap::{Account, budget};
 use kvshard::command::ArgsBuf;
 use kvshard::{Args, table};
 
-/// A long buffer's cache lines are claimed so far ahead of its end, bytes.
+/// How many bytes ahead of a long buffer's end its cache lines are prefetched for writing ("claimed").
 const CLAIMED_BYTES: usize = 512;
 const LINE_BYTES: usize = 64;
 
-/// Call this before appending to a buffer that another core has read. A store that waits for its cache line holds up all later ones.
+/// Prefetches the next cache lines for writing. Call this before appending to a buffer that another core has read. A store that
+/// waits for its cache line holds up all later ones.
 #[inline]
 pub(crate) fn claim_ahead<T>(buffer: &Vec<T>) {
     claim_lines(buffer, 2);
 }
 
-/// The same before so many lines are appended. The distance grows with the buffer, so that a short batch takes no lines that it leaves
-/// unused, and nothing past the allocation is claimed, which may be another core's.
+/// Like [`claim_ahead`], before `lines` cache lines are appended. The distance grows with the buffer, so that a short batch takes
+/// no lines that it leaves unused, and nothing past the allocation is claimed, which may be another core's.
 #[inline]
 pub(crate) fn claim_lines<T>(buffer: &Vec<T>, lines: usize) {
     let used = size_of_val(buffer.as_slice());
@@ -27,7 +28,8 @@ pub(crate) fn claim_lines<T>(buffer: &Vec<T>, lines: usize) {
     }
 }
 
-/// Returns a reply, and fetches what follows it: another core has written that, and a walk reads the replies of several batches in turn.
+/// Returns `reply`, and prefetches the bytes after it. Another core has written them, and a walk alternates between the replies
+/// of several batches.
 #[inline]
 pub(crate) fn read_ahead(reply: &[u8]) -> &[u8] {
     for offset in (0..reply.len().min(CLAIMED_BYTES)).step_by(LINE_BYTES) {
@@ -36,12 +38,12 @@ pub(crate) fn read_ahead(reply: &[u8]) -> &[u8] {
     reply
 }
 
-/// The arguments of many commands in two allocations. Whoever adds to it has entered the mesh's account.
+/// The arguments of many commands in two allocations. Callers that add to it must have entered the mesh's memory account.
 #[derive(Default)]
 pub(crate) struct Arena {
     bytes: Vec<u8>,
     ranges: Vec<(u32, u32)>,
-    /// The commands that have stayed in their own buffers, and the bytes of those.
+    /// Long commands, which share their own buffers instead of being copied; and the total bytes of those buffers.
     long: Vec<ArgsBuf>,
     long_bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! What cores tell each other, and what the rooms of one core leave to each other.
+//! The messages between cores, and the events by which one room of a core passes work to a later room.
 
 use super::Mesh;
 use super::batch::Batch;
@@ -49,7 +49,7 @@ pub(crate) enum MeshRequest {
     Batch(Box<Batch>),
     Acquire(Box<Acquire>),
     Release(Box<Release>),
-    /// The sender has consumed so many more bytes of this core's replies.
+    /// The sender has consumed this many more bytes of this core's replies.
     Consumed(usize),
     /// A core's message to itself, ahead of a transaction's releases: the transaction's effects for the replication stream.
     Record(Rank, Box<Effects>, Option<Box<WrittenKeys>>),
@@ -68,7 +68,7 @@ pub(crate) enum MeshRequest {
     },
     /// A job nobody waits for.
     Tell(Job),
-    /// Work that any core can do in place of the sender.
+    /// Work that does not depend on a particular core, which the sender has passed on.
     Errand(Errand),
     /// A pause has begun: see [`pause`](crate::dispatch::pause).
     CloseGate(PauseId),
@@ -130,7 +130,7 @@ impl Message {
         }
     }
 
-    /// Whether the message takes little time, whatever the commands are that it is about.
+    /// Whether the message is quick to handle: it is routine, and brings no commands to run.
     pub(crate) fn is_light(&self) -> bool {
         self.is_routine() && self.commands() == 0
     }
@@ -206,7 +206,8 @@ pub(crate) enum Event {
     BlockedOn { from: ShardId, origin: Origin, wait: Wait, waiter: Arc<Waiter> },
     /// A transaction's command has blocked on keys of these shards.
     Blocked { index: ConnectionId, command: &'static Registered, wait: Wait, waiter: Arc<Waiter>, shards: Vec<ShardId> },
-    /// A shard has not let these commands read its whole databases. They still count against the mesh's limit, with this weight.
+    /// These commands read whole databases, and a shard has withdrawn them because they could not get its locks. They still count
+    /// against the mesh's limit, with this weight.
     Withdrawn { commands: Vec<(Caller, &'static Registered, ArgsBuf)>, weight: usize },
     /// A client no longer waits for keys of this core's shard.
     WaitEnded(ClientId),
@@ -214,7 +215,7 @@ pub(crate) enum Event {
     Gathered { txn: PendingId, reply: Vec<u8> },
     /// A complete reply has to wait until its command's effect is in force: see [`gather`](crate::dispatch::node::gather).
     Deferred { caller: Caller, reply: Vec<u8> },
-    /// Such a reply waits only for the cores' gates: see [`pause`](crate::dispatch::pause).
+    /// A deferred reply now waits only for the cores' gates: see [`pause`](crate::dispatch::pause).
     Settled { caller: Caller, reply: Vec<u8> },
     /// The gates are refreshed, and nothing is paused: the reply may leave.
     Replied { caller: Caller, reply: Vec<u8> },

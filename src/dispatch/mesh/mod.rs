@@ -39,12 +39,14 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Bytes of a core's unanswered commands at which its connections stall: its part of the budget, within these bounds.
+/// A core's connections stall when its unanswered commands reach its part of the mesh's budget. These are the bounds for that
+/// limit, in bytes.
 const IN_FLIGHT_BYTES_MIN: usize = 256 << 10;
 const IN_FLIGHT_BYTES_MAX: usize = 2 << 20;
-/// Bytes of replies that a core has not consumed, at which its further commands wait. It reports each quarter of that.
+/// When another core has not consumed this many bytes of replies, its further commands wait here. That core reports its progress
+/// after each quarter of this amount.
 const UNCONSUMED_BYTES_MAX: usize = 1 << 20;
-/// Unread messages of a mailbox at which the connections that add to them stall.
+/// When a target's mailbox has this many unread messages, the sender's connections stall before they send more.
 const QUEUED_MAX: usize = 1024;
 
 type Queue = VecDeque<Envelope>;
@@ -60,7 +62,7 @@ struct Envelope {
 #[derive(Clone, Copy)]
 pub(crate) struct Placing<'a> {
     pub order: &'a CommitOrder,
-    /// For what the posting core has done itself.
+    /// The place that the posting core needs for its own changes.
     pub own: PlaceNeed,
     /// The node keeps effects, so work for other shards needs places.
     pub is_kept: bool,
@@ -72,7 +74,7 @@ pub(crate) struct Mailbox {
     queue: Mutex<Queue>,
     /// The length of `queue`.
     queued: AtomicUsize,
-    /// The core sleeps, or is about to: a sender has to see to it that its messages are read.
+    /// The core sleeps, or is about to: a sender has to wake it, or handle its messages by work stealing.
     asleep: AtomicBool,
     wake: Wake,
 }
@@ -115,20 +117,20 @@ pub(crate) struct Mesh {
     /// Messages to be posted, with their targets.
     requests: Vec<(ShardId, Message)>,
     answers: Vec<(ShardId, Message)>,
-    /// What this core has yet to do for itself, in order.
+    /// The events that this core has yet to handle, in order.
     events: VecDeque<Event>,
-    /// Requests to other cores that await an answer.
+    /// The number of requests to other cores that await an answer.
     unanswered: usize,
-    /// What the next post needs for its requests, and how many transactions it has.
+    /// The place that the next post's requests need, and the number of its transactions.
     need: PlaceNeed,
     txns: u32,
-    /// It takes a place even if the node keeps no effects.
+    /// The next post takes a place even if the node keeps no effects.
     is_place_required: bool,
     peers: Vec<Peer>,
     rounds: Rounds,
     in_flight_bytes: usize,
     in_flight_bytes_max: usize,
-    /// Commands for other shards, in rounds, that have come since the last post.
+    /// The number of commands that were added to rounds since the last post.
     unposted_commands: usize,
     /// How often another core's mailbox was locked for a post, since [`Mesh::take_posts`].
     posts: usize,
@@ -146,7 +148,7 @@ struct Peer {
     unconsumed_bytes: usize,
     /// Bytes of its replies that this core has consumed and not reported.
     consumed_bytes: usize,
-    /// It is in [`Mesh::busied`].
+    /// That core is in [`Mesh::busied`].
     is_busied: bool,
 }
 
@@ -218,7 +220,8 @@ impl Mesh {
         }
     }
 
-    /// Sends an answer for which keys stay locked. It leaves with the requests, before the log is written.
+    /// Sends a grant. Its keys stay locked meanwhile, so unlike other answers it leaves with the requests, before the log is
+    /// written.
     pub(crate) fn grant(&mut self, target: ShardId, answer: Answer) {
         match target == self.own {
             true => self.emit(Event::Answer(answer)),
@@ -239,7 +242,7 @@ impl Mesh {
             .for_each(|core| self.request(core, MeshRequest::Tell(job.clone())));
     }
 
-    /// Gives work to each core in turn, this one included.
+    /// Sends an errand to the next core in round-robin order, which may be this core. `turn` holds the last core that was chosen.
     pub(crate) fn delegate(&mut self, turn: &mut usize, errand: impl FnOnce(&mut Core, &mut Mesh) + Send + 'static) {
         *turn = (*turn + 1) % self.peers.len();
         self.request(ShardId::at(*turn), MeshRequest::Errand(Box::new(errand)));
@@ -280,7 +283,7 @@ impl Mesh {
         self.reserve_replies(index, connection, 1)
     }
 
-    /// The same for several replies, which are all shown or all dropped. Returns the first.
+    /// Like [`Mesh::reserve_reply`], for several replies, which are all shown or all dropped. Returns the first.
     #[inline]
     pub(crate) fn reserve_replies(&mut self, index: ConnectionId, connection: &mut Connection, count: usize) -> Origin {
         let origin = self.next_origin(index, connection);
@@ -332,8 +335,8 @@ impl Mesh {
         !self.requests.is_empty() || self.rounds.has_open()
     }
 
-    /// Posts all messages but the answers. Afterwards [`Mesh::next_sleeper`] yields the targets that may not notice them. Returns
-    /// this core's marker if the caller has to handle it at once: no earlier marker and no work of this post is in its mailbox.
+    /// Posts all messages but the answers. Afterwards [`Mesh::next_sleeper`] yields the targets that were asleep. Returns this
+    /// core's marker if the caller has to handle it at once: no earlier marker and no work of this post is in its mailbox.
     #[must_use]
     pub(crate) fn post_requests(&mut self, placing: Placing<'_>) -> Option<Marker> {
         let _account = Account::Mesh.enter();
@@ -412,7 +415,7 @@ impl Mesh {
         None
     }
 
-    /// The commands that wait in the mailboxes of sleepers.
+    /// The number of commands that this core has posted to the cores in `sleepers`.
     pub(crate) fn sleeping_commands(&self) -> usize {
         self.sleepers.iter().map(|sleeper| sleeper.commands).sum()
     }
@@ -421,13 +424,14 @@ impl Mesh {
         self.sleepers.pop()
     }
 
-    /// Like [`Mesh::next_sleeper`], for a sleeper that `fits`. That is also told whether there are other sleepers.
+    /// Like [`Mesh::next_sleeper`], for a sleeper that `fits`. The second argument of `fits` says whether there are other
+    /// sleepers.
     pub(crate) fn next_sleeper_if(&mut self, fits: impl Fn(Sleeper, bool) -> bool) -> Option<Sleeper> {
         let at = self.sleepers.iter().rposition(|sleeper| fits(*sleeper, self.sleepers.len() > 1))?;
         Some(self.sleepers.swap_remove(at))
     }
 
-    /// The handle that wakes a sleeping core; `None` if it is awake, or somebody else is waking it.
+    /// The handle that wakes a sleeping core; `None` if it is awake, or another thread is waking it.
     pub(crate) fn wake_of(&mut self, core: ShardId) -> Option<&Wake> {
         let mailbox = &self.mailboxes[core];
         let wakes = mailbox.asleep.swap(false, Ordering::Relaxed);
@@ -452,7 +456,7 @@ impl Mesh {
         self.has_requests() || !self.answers.is_empty()
     }
 
-    /// Mail that comes is for [`Mesh::sleep`] to notice.
+    /// The mesh's report. It names no deadline, because [`Mesh::sleep`] checks for new mail.
     #[inline]
     pub(crate) fn outlook(&self) -> Outlook {
         Outlook::UNDER_WAY.when(self.has_mail() || self.awaits_answers())
@@ -552,7 +556,7 @@ impl Mesh {
         self.taken - self.received.len() as u64 >= end
     }
 
-    /// Makes a message that is handled only in part the next one again.
+    /// Puts a partly handled message back at the front of the received messages.
     pub(crate) fn put_back(&mut self, from: ShardId, message: Message) {
         self.received.push_front(Envelope { from, post: self.handled_post, message });
     }
@@ -620,7 +624,8 @@ struct Target<'a> {
     has_work: bool,
 }
 
-/// Takes the place of a post of core `own`, if it needs one, and adds the markers. See [`Mesh::post_requests`] for the result.
+/// Gives a post of core `own` the next place if it needs one, and adds the markers to the mailboxes. See [`Mesh::post_requests`]
+/// for the result.
 fn place(
     own: ShardId,
     post: u64,
@@ -633,7 +638,8 @@ fn place(
     let mut is_at_once = false;
     if let Some(target) = targets.iter_mut().find(|target| target.sleeper.core == own).filter(|_| placing.own != PlaceNeed::None)
     {
-        // What this core has done belongs to the first marker that it handles.
+        // This core's own changes join the first marker that it handles. They need a new place only if no waiting marker has a
+        // sufficient need.
         let waiting =
             received.iter().chain(target.queue.iter()).filter_map(|next| next.message.marker()).map(|marker| marker.need).max();
         if waiting < Some(placing.own) {

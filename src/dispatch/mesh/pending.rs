@@ -22,7 +22,7 @@ pub(crate) struct PendingId {
 
 /// A core's work of one kind that waits for answers. An id is not used again.
 pub(crate) struct Pending<T> {
-    /// With their generations. `None`: the work is taken out, and keeps its id.
+    /// Each piece of work with its generation. `None`: the work is taken out for a while, and its id stays reserved.
     slots: Slab<(u32, Option<T>)>,
     next_generation: u32,
 }
@@ -90,7 +90,7 @@ pub(crate) struct Caller {
     pub index: ConnectionId,
     pub generation: u32,
     pub session: Session,
-    /// The sequence number of the reply, for a transaction in a group and for a script that was sent to its shard. `None`: the
+    /// The destination of the reply, for a transaction in a group and for a script that was sent to its shard. `None`: the
     /// connection waits for the reply.
     pub origin: Option<Origin>,
 }
@@ -101,18 +101,18 @@ impl Caller {
         Caller { index, generation: connection.generation, session: connection.client.session, origin: None }
     }
 
-    /// Stalls a connection until the work that is begun for the returned caller has answered.
+    /// Returns the caller for a connection, and stalls the connection until that caller is answered.
     pub(crate) fn waiting(connections: &mut Connections, index: ConnectionId) -> Caller {
         connections[index].stall = Stall::Pending;
         Caller::of(connections, index)
     }
 
-    /// A client whose connection is out of reach: its script was sent to its shard.
+    /// A caller whose connection cannot be accessed here, because its script was sent to its shard.
     pub(crate) fn elsewhere(origin: Origin, session: Session) -> Caller {
         Caller { index: ConnectionId(u32::MAX), generation: u32::MAX, session, origin: Some(origin) }
     }
 
-    /// A client of this core whose reply has a sequence number.
+    /// A caller on this core that has reserved a sequence number for its reply.
     pub(crate) fn placed(origin: Origin, session: Session) -> Caller {
         Caller { index: origin.index, generation: origin.generation, session, origin: Some(origin) }
     }

@@ -28,7 +28,8 @@ impl Origin {
     }
 }
 
-/// Short in tests, so that the simulated node has such replies.
+/// A reply of this many bytes travels in a buffer of its own instead of being copied. Low in tests, so that the simulated node
+/// has such replies.
 const MOVED_BYTES_MIN: usize = if cfg!(test) { 48 } else { 1 << 20 };
 
 /// Replies for connections of one core.

@@ -14,15 +14,15 @@ use crate::exchange::ConnectionId;
 use kvheap::Account;
 use kvshard::ShardId;
 
-/// Bytes of replies that may wait in their batches for the walk. Further ones go to their connections at once, where they count as the
-/// clients' output. Few in tests, so that the simulated node has both ways.
+/// Bytes of replies that may wait in their batches for the walk. Further ones go to their connections at once, where they count
+/// as the clients' output. Low in tests, so that the simulated node takes both paths.
 const WAITING_BYTES_MAX: usize = if cfg!(test) { 256 } else { 1 << 20 };
 
 #[derive(Default)]
 pub(super) struct Rounds {
     open: Option<Box<Round>>,
     posted: Pending<Box<Round>>,
-    /// Bytes of the replies that wait in the batches of these.
+    /// Bytes of the replies that wait in the batches of the `posted` rounds.
     waiting_bytes: usize,
     spare: Pool<Round>,
     spare_batches: Pool<Batch>,
@@ -60,8 +60,8 @@ impl Mesh {
         self.unposted_commands += 1;
     }
 
-    /// Adds a connection's plain commands to the open round, as far as there is room for them. Returns how many those are, and how many
-    /// of them are for one other shard.
+    /// Adds a connection's plain commands to the open round, as far as there is room for them. Returns the number of commands
+    /// added, and how many of them have a single key on another shard.
     #[inline]
     pub(crate) fn extend_run<'a>(
         &mut self,
@@ -123,7 +123,7 @@ impl Mesh {
         self.rounds.spare.take()
     }
 
-    /// Queues a round that was filled apart, after the open one.
+    /// Queues a round that the caller has filled separately, after the open one.
     pub(crate) fn request_round(&mut self, round: Box<Round>) {
         self.close_round();
         self.rounds.open = Some(round);
@@ -200,7 +200,7 @@ impl Mesh {
         self.rounds.spare.give_back(round);
     }
 
-    /// Counts a batch against no limit any more.
+    /// Stops counting a batch against the limits on waiting replies and on commands under way.
     fn release(&mut self, batch: &Batch) {
         self.rounds.waiting_bytes -= batch.replies.len();
         self.settle(batch.weight);

@@ -8,24 +8,26 @@
 //! The expectation is the recent average of this core's commands on other shards. A wrong one costs a slice: batches, stolen work and
 //! the queue of granted transactions are also cut by the time that they really take.
 //!
-//! Knows nothing of what the work is. All times are nanoseconds on the core's clock.
+//! This module knows nothing about the kind of work. All times are nanoseconds on the core's clock.
 
 /// The time that one connection's commands, or one group, may use in a row.
 pub(crate) const TURN_NANOS_MAX: u64 = 1_000_000;
 /// The shortest slice: somewhat more than the time from waking a core until it works. Short in tests, so that the simulated node has slices.
 pub(crate) const SLICE_NANOS_MIN: u64 = if cfg!(test) { 400 } else { 50_000 };
-/// A slice lasts so many times as long as it takes to end one. Many cores and a log thus lengthen it, and their share stays small.
+/// A slice lasts this many times as long as the work at its end takes. Many cores and a log thus lengthen the slice, so that this
+/// overhead stays a small share.
 const WORK_PER_OVERHEAD: u64 = 12;
-/// What a post to one mailbox costs besides the time that it takes: the receiver's misses of its cache, and the same for the answer.
+/// The cost of a post to one mailbox, beyond the sender's measured time: the receiver's cache misses, and those for the answer.
 const MAILBOX_NANOS: u64 = if cfg!(test) { 10 } else { 2_000 };
-/// What a write of the log costs whatever its length. The time that it really takes grows with the slice, so it must not set that.
+/// The fixed cost of one write of the log. The measured time of a write grows with the slice, so it must not determine the
+/// slice's length.
 const WRITE_NANOS: u64 = 2 * MAILBOX_NANOS;
 /// For how long a busy core collects replies. The first send of a batch wakes the client or the network card, and costs several
 /// times as much as the others. Short in tests, so that the simulated node sends amid its input.
 const REPLIES_NANOS: u64 = if cfg!(test) { 6 * SLICE_NANOS_MIN } else { TURN_NANOS_MAX };
 
-/// The same, and the longest slice, while replies wait for the replication stream. The peers thread and the clients then work on the
-/// first requests of a turn while the core runs the next.
+/// Replaces `REPLIES_NANOS`, and limits the slice's length, while replies wait for the replication stream. The peers thread and
+/// the clients then work on the first requests of a turn while the core runs the next.
 const REPLICATED_NANOS: u64 = REPLIES_NANOS / 4;
 
 /// An exponential moving average of durations.
@@ -59,16 +61,16 @@ pub(crate) struct Slice {
     ends_at: u64,
     flushes_at: u64,
     is_replicated: bool,
-    /// What it takes to write the log and to post at the end of a slice.
+    /// The time that it takes to write the log and to post at the end of a slice.
     overhead: Average,
-    /// What a command that this core has sent takes on its shard.
+    /// The time that a command from this core takes on its shard.
     pub command: Average,
-    /// What a transaction takes here, once it has its keys.
+    /// The time that a transaction takes here, once it has its keys.
     pub transaction: Average,
 }
 
 impl Slice {
-    /// For a core that has all keys only clients wait, and they can wait for a turn.
+    /// A core that has all keys uses the longest slice: no other core waits for it, and its clients can wait for a whole turn.
     pub(crate) fn new(has_all_keys: bool) -> Slice {
         let nanos = if has_all_keys { TURN_NANOS_MAX } else { SLICE_NANOS_MIN };
         let none = Average::default();
@@ -106,7 +108,7 @@ impl Slice {
         self.flushes_at = now + if self.is_replicated { REPLICATED_NANOS } else { REPLIES_NANOS };
     }
 
-    /// Ends the slice, and has the replies sent then.
+    /// Makes the slice end now, and the collected replies due.
     pub(crate) fn hurry_replies(&mut self) {
         self.ends_at = 0;
         self.flushes_at = 0;

@@ -28,7 +28,7 @@ pub(crate) enum Scope {
 }
 
 impl Scope {
-    /// None for the whole shard.
+    /// The locked keys; empty if the whole shard is locked.
     pub(crate) fn keys(&self) -> &[KeyName] {
         if let Scope::Keys { keys, .. } = self { keys } else { &[] }
     }
@@ -56,7 +56,7 @@ pub(crate) struct Acquire {
     pub is_followed: bool,
     /// How often the transaction was refused before; see [`patience_nanos`](crate::dispatch::queue::patience_nanos).
     pub attempt: u32,
-    /// The shard fills in the post.
+    /// The transaction's rank. The shard fills in the number of the post.
     pub rank: Rank,
 }
 
@@ -75,7 +75,7 @@ impl Acquire {
     }
 }
 
-/// A shard has locked what a transaction needs of it, until the transaction's [`Release`].
+/// A shard's answer to an [`Acquire`]: the keys or the shard stay locked until the transaction's [`Release`].
 pub(crate) struct Grant {
     pub id: PendingId,
     pub shard_id: ShardId,
@@ -88,7 +88,7 @@ pub(crate) struct Grant {
     pub rank: Rank,
 }
 
-/// What a transaction holds of a shard.
+/// The data that a shard has handed to a transaction.
 pub(crate) enum Granted {
     /// `waiters`: the clients that wait for the locked keys.
     Entries {
@@ -138,7 +138,7 @@ pub(crate) struct Release {
     pub confirm: Option<PendingId>,
 }
 
-/// What comes back to a shard.
+/// The data that a transaction returns to a shard.
 pub(crate) enum Returned {
     Entries(ReturnedEntries),
     Shard {

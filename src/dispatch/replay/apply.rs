@@ -36,8 +36,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// A shorter part is not worth a message to another core, and a longer one has a huge command. Short in tests, so that the
-/// simulated node has such parts.
+/// The lengths of the parts that are divided in advance. A shorter part is not worth a message to another core, and a longer one
+/// has a huge command. Tests have a low minimum, so that the simulated node has such parts.
 const DIVIDED_BYTES: Range<usize> = if cfg!(test) { 100 } else { 8 << 10 }..256 << 10;
 
 /// Whole commands of the stream.
@@ -60,13 +60,13 @@ enum QueuedPart {
 pub(crate) struct Applier {
     /// The connection that runs the commands, with its generation.
     client: Option<(ConnectionId, u32)>,
-    /// With their end offsets.
+    /// The parts that have not been started, each with its end offset.
     queue: VecDeque<(QueuedPart, u64)>,
     /// See [`Mesh::delegate`](crate::dispatch::mesh::Mesh::delegate).
     turn: usize,
     /// End offset of the part that is being consumed, if any.
     current: Option<u64>,
-    /// What the connection has yet to get of that part.
+    /// The stretches of the current part that the connection has not got yet.
     stretches: VecDeque<Stretch>,
     /// Parts consumed but not yet applied: the last reply that each waits for, and its end offset.
     outstanding: VecDeque<(Option<ReplySeq>, u64)>,
@@ -85,7 +85,8 @@ impl Applier {
         self.current.is_none() && self.outstanding.is_empty()
     }
 
-    /// The next command could run on this core's shard at once, ahead of the mark in its mailbox.
+    /// Whether a posted mark is still in this core's mailbox. The next part must wait then, because its first command could run
+    /// on this core's shard at once, ahead of the mark.
     fn awaits_mark(&self, journal: &Journal) -> bool {
         journal.marks_taken() < self.marks_posted
     }
@@ -144,7 +145,7 @@ impl Applier {
         self.queue.push_back((QueuedPart::Mark(mark, checkpoint), 0));
     }
 
-    /// Posts the mark that is due. All cores place it behind one window.
+    /// Posts the mark that is due. All cores put it into their logs after the same window.
     fn place_mark(&mut self, Core { view, journal, .. }: &Core, mesh: &mut Mesh) -> bool {
         let Some((QueuedPart::Mark(mark, checkpoint), _)) =
             self.queue.front().filter(|_| self.is_between_parts() && !self.awaits_mark(journal))
@@ -180,7 +181,7 @@ impl Applier {
             .unwrap_or_else(|| self.client.insert(connections.add_internal_client(ClientId::PRIMARY, view.steady())).0)
     }
 
-    /// Answers that came late in a turn may let the stream go on.
+    /// Reports work as due if answers that came late in the turn let the stream continue.
     #[inline]
     pub(crate) fn outlook(&self, connections: &Connections, mesh: &Mesh) -> Outlook {
         let Some(connection) = self.client(connections).map(|index| &connections[index]) else { return Outlook::IDLE };
@@ -229,7 +230,7 @@ impl Applier {
         }
         let replication = &view.node().replication;
         let parts = self.queue.len() + self.outstanding.len() + usize::from(self.current.is_some());
-        // It is behind from when it has all the parts that the link gives at once, until it has none.
+        // The replica counts as behind from when it has as many parts as the link hands out at once, until it has none.
         replication.set_stream_behind(parts >= GIVEN_MAX || (parts > 0 && replication.is_stream_behind()));
         replication.is_within_part.store(!self.is_between_parts(), Ordering::Release);
         let may_go = |next: &mut Stretch| has_consumed(&connections[index]) && !(is_mesh_full && next.divided.is_some());

@@ -41,9 +41,9 @@ use std::sync::atomic::Ordering;
 pub(crate) const BYTES_A_TURN: usize = 256 << 10;
 /// Approximate growth of the data per turn. Compressed records may take ninety times their bytes.
 pub(crate) const GROWTH_A_TURN: i64 = 1 << 20;
-/// What a step of compression counts towards that.
+/// The bytes that a step of compression counts towards a turn's limit.
 const COMPRESSION_STEP_BYTES: usize = 4 << 10;
-/// Steps of compression that stand in for a batch of records.
+/// The number of compression steps that run instead of one batch of records.
 const COMPRESSION_STEPS: usize = 64;
 /// Number of records whose table memory is prefetched together, and the bytes at which such a group ends early.
 const GROUP: usize = 32;
@@ -58,7 +58,7 @@ pub(crate) struct Loader {
     begun: Option<LoadState>,
     /// Steps that were received and have not run yet, the oldest first.
     steps: VecDeque<Load>,
-    /// When the next step was last looked at, it had to wait for memory. No message ends that wait.
+    /// The next step had to wait for memory at the last check. No message signals the end of that wait, so the core polls.
     is_held_back: bool,
 }
 
@@ -72,7 +72,7 @@ struct LoadState {
     faulty: bool,
     /// The slabs of the former data set are to go back to the system once it is freed: other threads cannot use them.
     must_release: bool,
-    /// They are used once all keys are there.
+    /// The saved graphs of vector indexes, which are adopted once all keys are loaded.
     graphs: SavedGraphs,
     /// The connection that runs commands, with its generation.
     client: Option<(ConnectionId, u32)>,
@@ -107,7 +107,7 @@ impl Loader {
             | Outlook::due_in(SHORT_SLEEP).when(self.is_held_back)
     }
 
-    /// Runs a step. If it returns a connection, the caller runs that one's input, and then calls [`Loader::check_client`].
+    /// Runs a step. If it returns a connection, the caller runs that connection's input, and then calls [`Loader::check_client`].
     pub(crate) fn run(
         &mut self,
         core: &mut Core,
@@ -335,7 +335,8 @@ impl Loader {
         count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Once a load nears `maxmemory`, it compresses what it has loaded, and then all that follows. True if it has taken steps of that.
+    /// Once a load nears `maxmemory`, compresses the values that are loaded so far; later ones are compressed as they arrive.
+    /// Returns true if this call has done some of that work.
     fn compress_earlier_values(&mut self, view: &CoreView, store: &mut Store) -> bool {
         let Some(LoadState { decoder, earlier_values, .. }) = &mut self.begun else { return false };
         let Some(train) = decoder.train else { return false };

@@ -27,7 +27,7 @@ pub(super) enum Task {
     Command(Shape),
     Script(Shape),
     Exec(Shape),
-    /// Its client watches keys.
+    /// An EXEC whose client watches keys.
     WatchedExec(Shape),
     /// A command of the node. `may_overlap`: it need not wait for its client's earlier commands.
     Node {
@@ -39,7 +39,7 @@ pub(super) enum Task {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
     pub target: Target,
-    /// The first kind of group that can run it. `None`: no group can.
+    /// The lowest kind of group that can run the work. `None`: no group can.
     pub kind: Option<GroupKind>,
     pub writes: bool,
     /// All its keys are on the client's core, and it need not wait for a lock, a save or the client's earlier commands.
@@ -51,12 +51,13 @@ pub(super) struct CoreFacts {
     pub id: ShardId,
     pub has_all_keys: bool,
     pub is_in_cluster: bool,
-    /// Writes cause keyspace events on several shards, and somebody listens. These have to come in the order of the commands and of their keys, which
-    /// only the origin core knows.
+    /// Writes cause keyspace events on several shards, and a client subscribes to them. The events have to come in the order of
+    /// the commands and of their keys, which only the origin core knows.
     pub orders_events: bool,
     /// A script of any core has exceeded `busy-reply-threshold`.
     pub has_busy_script: bool,
-    /// Monitors are shown a script when it starts, and a pause lets those pass that do not write.
+    /// Each script has to be admitted by itself, because monitors are shown a script when it starts, or because a pause lets only
+    /// scripts pass that do not write.
     pub admits_scripts_singly: bool,
     pub is_monitored: bool,
 }
@@ -68,13 +69,14 @@ pub(super) struct ClientFacts {
     pub is_tracking: bool,
     /// In a cluster, its transactions may have keys of several slots.
     pub may_cross_slots: bool,
-    /// The kind of group of its unanswered transaction, and whether that group takes more.
+    /// The kind of group in which the client has an unanswered transaction (`None`: it has none), and whether that group is still
+    /// open.
     pub joined: Option<GroupKind>,
     pub is_group_open: bool,
     pub awaits_replies: bool,
-    /// It has sent nothing behind this command. What it sends later waits for the reply.
+    /// The client has sent nothing after this command so far. Commands that it sends later wait for the reply.
     pub is_last_input: bool,
-    /// The client, or its core, has as much under way to other cores as it may.
+    /// The client, or its core, has reached its limit of commands under way to other cores.
     pub lacks_credit: bool,
 }
 
@@ -120,8 +122,8 @@ fn behind(shape: Shape, core: CoreFacts, client: ClientFacts) -> Route {
 }
 
 /// Whether a client's later commands may take other routes while such a group is unanswered. Most groups may lose their position
-/// in the order. One that locks keys has its place only when it commits, so following it keeps its shards open: that is worth it only for
-/// the primary's stream, which has no other connection beside it.
+/// in the order. A group that locks keys gets its place only when it commits, so its shards stay open if later commands follow
+/// it. That cost is accepted only for the primary's stream, which has no other connection to run meanwhile.
 pub(super) fn may_follow(kind: GroupKind, client: ClientFacts) -> bool {
     kind == GroupKind::Keys && client.is_primary
 }
@@ -132,7 +134,7 @@ pub(super) fn kind_for(shape: Shape, core: CoreFacts, client: ClientFacts) -> Op
     let kind = if shape.writes && core.orders_events { kind.max(GroupKind::Keys) } else { kind };
     let is_solo = core.has_all_keys
             || (core.is_in_cluster && !may_group_in_cluster(kind, client))
-            // It has to get BUSY without failing or delaying others.
+            // The transaction has to get BUSY without failing or delaying others.
             || core.has_busy_script
             // Its reply has to wait for its client's own invalidations.
             || (shape.writes && client.is_tracking)

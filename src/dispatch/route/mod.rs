@@ -26,11 +26,12 @@ use kvshard::{Args, Flags};
 
 pub(crate) use decide::Route;
 
-/// While a replica is behind its stream, a core with so many commands under way lets each client have only one. The stream would
-/// otherwise wait behind them in the mailboxes. Few in tests, so that the simulated node has this limit.
+/// While a replica is behind its stream, a core with this many commands under way lets each client have only one. The stream
+/// would otherwise wait behind them in the mailboxes. Low in tests, so that the simulated node has this limit.
 const BESIDE_STREAM_MAX: usize = if cfg!(test) { 2 } else { 64 };
 
-/// What the routes of a connection's commands depend on. Call [`Connection::forget_answered`] before asking for one.
+/// The state on which the routes of a connection's commands depend. Call [`Connection::forget_answered`] before asking for a
+/// route.
 pub(crate) struct Router<'a> {
     pub core: &'a Core,
     pub connection: &'a Connection,
@@ -79,7 +80,8 @@ impl Router<'_> {
         decide::route(task, self.core_facts(), self.client_facts())
     }
 
-    /// Which plain commands go into the open round, given whether each has only one key. `None`: none does at the moment.
+    /// Returns a predicate that says whether a plain command goes into the open round; its second argument is whether the command
+    /// has exactly one key. `None`: no command does at the moment.
     #[inline]
     pub(crate) fn route_run(&self) -> Option<impl Fn(&Registered, bool) -> bool + use<>> {
         let core = self.core_facts();
@@ -136,8 +138,9 @@ impl Router<'_> {
         decide::keeps_its_place(is_confined, !call.is_read_only, self.core_facts())
     }
 
-    /// Whether a script needs no more than its shard, although it makes keys. Such a key could have a blocked client that needs another shard. And with a tier,
-    /// the script would wait for the reads of all other keys.
+    /// Whether a script that computes key names provably stays in its slot, and so needs only that slot's shard. Not while a
+    /// blocked client needs several shards, as it could wait for such a key. Nor with a tier, as the script would wait for the
+    /// reads of all other keys.
     fn is_confined_to_slot(&self, call: &ScriptCall, args: Args<'_>) -> bool {
         let view = &self.core.view;
         view.hasher().shards() > 1 && view.hasher().awaited().is_empty() && !view.settings().is_tiered && call.stays_in_slot(args)
@@ -153,8 +156,9 @@ impl Router<'_> {
             || (keys::is_search(command) && output.awaits_only_searches())
     }
 
-    /// Whether the client's next command may run on this core's shard at once. Other cores may have earlier ones that they have not
-    /// got yet. The only shard has these in its queue, where the client's lock keeps their order.
+    /// Whether the client's next command may run on this core's shard at once. With several shards it may not while earlier
+    /// commands are unanswered, as these may not have reached their cores yet. A core with all keys has the earlier commands in
+    /// its queue, where the client's lock keeps their order.
     #[inline]
     fn is_next(&self) -> bool {
         !self.connection.link.output.awaits_replies() || self.core.view.has_all_keys()

@@ -46,7 +46,7 @@ fn declares_writes(flags: ScriptFlags) -> bool {
     !flags.has(ScriptFlags::COMPATIBLE.with(ScriptFlags::NO_WRITES))
 }
 
-/// What a script learns of the `error` with which the cluster would refuse a client's command.
+/// The error that a script gets when the cluster would refuse a client's command with `error`.
 fn cause(command: &Registered, error: &Error) -> Error {
     let name = command.spec.name;
     match error.text().split(' ').next() {

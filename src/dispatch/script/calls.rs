@@ -37,7 +37,7 @@ use std::sync::Arc;
 /// The socketless client that runs node commands on behalf of scripts.
 const SCRIPTS_CLIENT: ClientId = ClientId(u64::MAX - 2);
 pub(crate) const NOT_FROM_SCRIPTS: Error = Error::Text("ERR This Redis command is not allowed from script");
-/// A confined script cannot get this error, unless the proof is wrong.
+/// A confined script gets this error only if the analysis that has proved it confined is wrong.
 const UNDECLARED: Error = Error::Text("ERR Script attempted to access a key that was not declared");
 /// Whether a script's workspace has everything that a command needs.
 enum Availability {
@@ -314,7 +314,7 @@ impl Running {
         !(*has_written || *has_published || *has_state || *is_in_exec || keeps_its_place)
     }
 
-    /// Makes the variables in this run's interpreter the library's. The run holds all keys.
+    /// Records that this run's interpreter now holds the current values of the library's variables. The run holds all keys.
     fn keep_state(&mut self) {
         if let Program::Function { library, .. } = &self.program {
             library.state.note_change();
@@ -343,7 +343,8 @@ fn needs_all_shards(view: &CoreView, command: &'static Registered, args: Args<'_
     }
 }
 
-/// Whether a command would make a script ask for all shards if it did not have them, and they were split.
+/// Whether a command needs more than the script's declared keys and their shard. With split shards, such a command makes the
+/// script ask for all shards.
 fn strays(view: &CoreView, declared: Declared<'_>, command: &'static Registered, args: Args<'_>) -> bool {
     let home_of = |key: &[u8]| view.hasher().home_of(SlotId::of_key(key));
     let is_at_home = |key| declared.keys.get(0).is_some_and(|first| home_of(first) == home_of(key));
@@ -351,7 +352,7 @@ fn strays(view: &CoreView, declared: Declared<'_>, command: &'static Registered,
     needs_all_shards(view, command, args) || !Keys::of(command.spec, args).uses().iter().all(|used| is_held(args.at(used.index)))
 }
 
-/// Keeps what a script's command is about to change, if the workspace has everything that the command needs.
+/// Saves the values that a script's command is about to change in `undo`, if the workspace has everything that the command needs.
 fn keep_for_undo(
     host: &mut Host,
     space: &mut Workspace,

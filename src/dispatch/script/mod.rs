@@ -5,11 +5,11 @@
 //! workspace.
 //!
 //! A script may use undeclared keys. They may be on other shards, and the script may have written before it reaches them. So a
-//! script that does not hold all of the node's keys keeps what it is about to change ([`Undo`]). If it needs a key that it
-//! does not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) notes that, and
-//! later runs start with all shards while many stray. Cost: with several shards, an image of each
-//! change, and an extra run now and then. A [confined](Program::is_confined) script on the shard of its keys pays nothing, and neither does one that
-//! [stays in its slot](ScriptCall::stays_in_slot).
+//! script that does not hold all of the node's keys keeps what it is about to change ([`Undo`]). If it needs a key that it does
+//! not hold, it is rolled back and runs again with all shards. Its [`Reach`](crate::exchange::functions::Reach) notes that, and
+//! later runs start with all shards as long as many runs need them. Cost: with several shards, an image of each change, and an
+//! extra run now and then. A [confined](Program::is_confined) script on the shard of its keys pays nothing, and neither does one
+//! that [stays in its slot](ScriptCall::stays_in_slot).
 //!
 //! A library's variables cannot be rolled back. So a function that is about to change them is treated like one that needs a key
 //! that it does not hold, and from then on all calls of its [library](crate::exchange::functions::LibraryState) hold all shards.
@@ -95,9 +95,9 @@ pub(crate) struct Running {
 
     /// The script's latest command has not run, as it waits for the tier.
     repeats_call: bool,
-    /// Those of its latest command.
+    /// The reads from the tier for the script's latest command.
     fetches: Fetches,
-    /// Set while a node command waits for them, with the nanoseconds that it has taken so far.
+    /// Set while a node command waits for those reads, with the nanoseconds that it has taken so far.
     continuation: Option<(&'static Registered, Continuation, u64)>,
     /// CLIENT TRACKING knows that the declared keys were read.
     has_tracked_keys: bool,
@@ -120,7 +120,7 @@ struct Rules {
     has_written: bool,
     /// The script has sent a message to subscribers, so it can't start again.
     has_published: bool,
-    /// The script has its library's variables, so it can't start again.
+    /// The script's interpreter holds its library's variables, so it can't start again.
     has_state: bool,
     /// The script is proven to need only keys of one slot, none of which is locked.
     is_confined_to_slot: bool,
@@ -144,7 +144,7 @@ enum Stop {
     Leaves,
 }
 
-/// What has become of a script that has begun on this core's shard.
+/// The outcome of a script that has begun on this core's shard.
 pub(crate) enum OnShard {
     Replied(Vec<u8>),
     /// Nothing has happened, and the script has to wait until no key of the shard is locked.
@@ -164,7 +164,7 @@ pub(crate) struct Suspended {
     pub query: Option<Box<Query>>,
 }
 
-/// What has become of a script in a transaction.
+/// The outcome of a script in a transaction.
 pub(crate) enum InTransaction {
     /// The reply is complete.
     Ended,
@@ -252,7 +252,8 @@ impl ScriptRunner {
             Stop::Asks(query) if may_suspend(host) => suspend(host, space, running, Some(query)),
             stop => {
                 self.roll_back(&mut host.core.store, &mut host.core.counters, &mut space, running);
-                // At the end of the queue it could come behind a pause that waits for the shard. A transaction checks for that.
+                // Queued again, the script could end up behind a pause that waits for the shard. A transaction checks for a
+                // pause, so it runs as one.
                 if matches!(stop, Stop::Leaves) || host.core.view.conditions().paused.is_some() {
                     OnShard::NeedsAllShards
                 } else {

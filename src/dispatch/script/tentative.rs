@@ -1,4 +1,5 @@
-//! What a script that may be rolled back has shown of itself. If it runs again, statistics, logs and monitors must have it only once.
+//! The statistics, slow log entries and monitor lines of a script that may be rolled back. If it runs again, each must appear
+//! only once.
 
 use crate::core::counters::Counters;
 use crate::core::registry::Registered;
@@ -8,7 +9,8 @@ use kvshard::command::ArgsBuf;
 use kvshard::shard::Stats;
 use std::collections::VecDeque;
 
-/// A script may run for ever. Its commands beyond this many are counted and shown for good.
+/// The most commands that are tracked, as a script may run forever. Further commands are counted and shown at once, and a
+/// rollback does not undo that.
 const COMMANDS_MAX: usize = 10_000;
 
 #[derive(Default)]
@@ -25,7 +27,7 @@ pub(crate) struct Tentative {
 /// What one command has added to the counters.
 struct CountedCall {
     command: Option<usize>,
-    /// `None`: it was rejected.
+    /// The command's duration. `None`: it was rejected.
     nanos: Option<u64>,
     error: Option<Box<[u8]>>,
 }

@@ -8,7 +8,7 @@ use crate::dispatch::mesh::pending::Caller;
 use kvshard::Error;
 use std::sync::Arc;
 
-/// Its client is about to be disconnected.
+/// The error for a script whose user was deleted. The client is about to be disconnected.
 const DELETED: Error = Error::Text("NOPERM The user was deleted");
 
 /// The caller's user. `None`: it may do everything.

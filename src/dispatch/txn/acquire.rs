@@ -1,4 +1,4 @@
-//! A transaction's way to its locks: asking the shards, being refused, and asking again.
+//! How a transaction gets its locks: asking the shards, being refused, and asking again.
 
 use super::recheck::Recheck;
 use super::run::Run;
@@ -98,7 +98,7 @@ impl Transactions {
 
     fn begin(&mut self, view: &CoreView, connections: &Connections, mesh: &mut Mesh, task: Task, locks: LockSet) {
         let (id, plan) = self.plan(view, mesh, task, locks);
-        // A group runs once it has asked, so it must not ask behind the back of a pause.
+        // A group is not checked for a pause again after it has asked for its locks, so it must not ask during a pause.
         match plan.task.kind().is_some_and(GroupKind::may_retry) && self.is_held_back(view, connections, &plan, false) {
             true => self.wait(id, plan, 0),
             false => self.ask(mesh, id, plan),
@@ -152,7 +152,7 @@ impl Transactions {
                 // Every other core waits for a transaction that holds all shards.
                 if holds_shards { self.wake(id, Wake::Turn) } else { self.granted.push_back(id) }
             }
-            // Later commands of its clients may have run by now.
+            // Later commands of the group's clients may have run by now, so the group cannot ask again and has to fail.
             None if plan.task.kind() == Some(GroupKind::Keys) => {
                 let shard = busy_shard(host.core.view.node(), &plan).unwrap_or(plan.locks[0].0);
                 self.fail_as_busy(host, id, *plan, shard);
@@ -195,7 +195,7 @@ impl Transactions {
         any
     }
 
-    /// Decides on a transaction that holds all that it needs. Returns its run, if a client's commands are to run now.
+    /// Rechecks a transaction that has got all its grants. Returns its run, if a client's commands are to run now.
     pub(super) fn start(
         &mut self,
         host: &mut Host,
@@ -259,7 +259,7 @@ pub(super) fn fail(host: &mut Host, task: Task, refusal: &Recheck) {
     }
 }
 
-/// Keys may have been linked while a transaction had no place in the order.
+/// Adds to a plan's locks the keys that were linked while the transaction had no place in the order.
 fn add_new_links(hasher: &KeyHasher, plan: &mut Plan) {
     if let Scope::Keys { db, .. } = plan.locks[0].1
         && plan.task.renew_links(hasher)

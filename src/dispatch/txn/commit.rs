@@ -1,8 +1,8 @@
 //! The end of a transaction that holds locks: its effects are logged and replicated, its keys released, its clients answered.
 //!
-//! The releases leave in one post, whose [place](crate::exchange::order) the effects take. Each shard unlocks
-//! the keys at once. The origin core answers when it finds its own message of that post: the clients' next commands then
-//! come behind the transaction, and the replies wait for its place.
+//! The releases leave in one post, whose [place](crate::exchange::order) the effects take. Each shard unlocks the keys at once.
+//! The post also has a message for the origin core itself, which answers the clients when it reads that message. Their next
+//! commands are then ordered after the transaction, and the replies wait for its place.
 
 use super::{Transaction, Transactions};
 use crate::core::journal::majority::count_uncommitted;
@@ -18,7 +18,7 @@ use kvshard::event::Event as KeyspaceEvent;
 use kvshard::keyspace::ClientId;
 use kvshard::{Effects, ShardId};
 
-/// Everything that a transaction, or a group, leaves to be done.
+/// The results of a finished transaction or group, which [`Transactions::commit`] logs, publishes and sends.
 #[derive(Default)]
 pub(crate) struct Commit {
     pub log: Option<Effects>,
@@ -26,7 +26,7 @@ pub(crate) struct Commit {
     /// See [`Workspace::undurable`](crate::dispatch::workspace::Workspace::undurable).
     pub undurable: Option<Undurable>,
     pub events: Vec<KeyspaceEvent>,
-    /// With their shards.
+    /// The releases, each with the shard to send it to.
     pub releases: Vec<(ShardId, Release)>,
     pub answered: Answered,
     /// The replies must wait for the shards' invalidations: see [`invalidate`](crate::dispatch::invalidate).
@@ -36,9 +36,10 @@ pub(crate) struct Commit {
 /// The replies to the clients of a finished transaction.
 #[derive(Default)]
 pub(crate) struct Answered {
-    /// For the transactions of a group, whose replies have their sequence numbers.
+    /// The replies of a group's transactions, each addressed by its sequence number.
     pub replies: Replies,
-    /// For the caller of a lone transaction. `None`: it has disconnected, stays blocked, or its script starts again.
+    /// The reply of a transaction outside a group. `None`: the client has disconnected, stays blocked, or its script starts
+    /// again.
     pub last: Option<LastReply>,
     /// Answers for the blocked clients that were served, each with the client's core.
     pub served: Vec<(ShardId, Answer)>,
@@ -46,7 +47,7 @@ pub(crate) struct Answered {
 
 pub(crate) enum LastReply {
     Complete(Caller, Vec<u8>),
-    /// It must wait until a command's effect is in force: see [`gather`](crate::dispatch::node::gather).
+    /// The reply must wait until a command's effect is in force: see [`gather`](crate::dispatch::node::gather).
     Deferred(Caller, Vec<u8>),
     /// The client was blocked in the command.
     Served(ClientId, Vec<u8>),
@@ -57,7 +58,8 @@ impl Transactions {
         let Commit { log, rank, undurable, events, mut releases, answered, awaits_invalidations } = commit;
         let own = host.core.view.id();
         let whole = log.filter(|log| !log.is_empty());
-        // What this core's shard does after a cut must follow the marker that ends the cut's part.
+        // After a cut, even this core's own release is posted, so that its shard's later changes follow the marker that ends the
+        // cut's part.
         let is_posted = host.core.journal.has_barrier() || (whole.is_some() && releases.iter().any(|(shard, _)| *shard != own));
         match whole {
             Some(whole) if is_posted => {

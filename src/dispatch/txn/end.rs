@@ -49,7 +49,7 @@ impl Transactions {
                 keep_waiting(&host.core.view, &mut host.core.connections, &mut host.core.caches, caller.index)
             }
             (End::Blocked(wait), ..) => waiter = Some(block(&host.core.view, &mut host.mesh, &run, *wait)),
-            // Somebody else has answered the client, or its reply has exceeded the output limit.
+            // The blocked client was answered in another way, or its reply has exceeded the output limit.
             (End::Replied, Form::Retry(_), _) if bytes.is_empty() => {}
             (End::Replied, Form::Retry(claimed), _) => {
                 assert!(
@@ -163,8 +163,8 @@ impl Transactions {
     }
 }
 
-/// Has the caller marked as blocked, and returns the waiter to register with the shards. The event comes before any release: a
-/// shard may serve the client as soon as it has the waiter.
+/// Emits the event that marks the caller as blocked, and returns the waiter to register with the shards. The event comes before
+/// any release: a shard may serve the client as soon as it has the waiter.
 fn block(view: &CoreView, mesh: &mut Mesh, Run { body, space, locks, .. }: &Run, wait: Wait) -> Arc<Waiter> {
     let (command, args) = body.commands().last().expect("a blocking command is its transaction's only one");
     let Backing::Scratch(scratch) = &space.backing else { unreachable!("a blocking command locks only its keys") };

@@ -1,5 +1,5 @@
-//! Transactions that lock keys or whole shards, on their origin core: that of their client. `docs/design/transactions.md` has the
-//! model.
+//! Transactions that lock keys or whole shards, on their origin core, which is the core of their client.
+//! `docs/design/transactions.md` has the model.
 //!
 //! Posting fixes the order of the transactions for all shards ([`mesh`](super::mesh)), and each shard's [`locks`](super::locks) keep
 //! that order for each key. Each shard locks the keys and sends their entries, or itself as a whole. The commands run in a
@@ -49,24 +49,25 @@ pub(crate) struct Transactions {
     all: Pending<Transaction>,
     /// How many transactions have begun; see [`Plan::sequence`].
     begun: u64,
-    /// Those that are [`Transaction::Waiting`].
+    /// The transactions in the state [`Transaction::Waiting`].
     waiting: Vec<PendingId>,
-    /// Those that have been granted their keys, and wait for this core's time, in the order of their last grants.
+    /// The transactions that have all their grants and wait for this core to run them, in the order of their last grants.
     granted: VecDeque<PendingId>,
     /// Groups that have used their share of a turn, and go on in the next one.
     yielded: Vec<PendingId>,
-    /// Those that wait for reads from the tier.
+    /// The transactions that wait for reads from the tier.
     fetching: Vec<PendingId>,
-    /// Those that go on at once.
+    /// The transactions that run next, each with the reason.
     ready: VecDeque<(PendingId, Wake)>,
-    /// A rewrite has ordered segments; true if logging was off then.
+    /// `Some` while a rewrite waits for the coordinator to create segments; true if logging was off when it asked.
     awaiting_segments: Option<bool>,
     spare: SpareShards,
 }
 
-/// A transaction's life. While its commands run, it is on the stack.
+/// The state of a transaction. While its commands run, it is taken out of the table and has none of these states.
 enum Transaction {
-    /// It holds nothing, and asks for its locks when nothing holds it back, but not before this time of the core's clock.
+    /// The transaction holds no locks. It asks for them when no pause holds it back, but not before `until_nanos` on the core's
+    /// clock.
     Waiting {
         plan: Box<Plan>,
         until_nanos: u64,
@@ -101,15 +102,15 @@ struct Plan {
 
 /// Why a transaction goes on.
 pub(crate) enum Wake {
-    /// It has all its grants, or its next share of the core's time.
+    /// The transaction has got all its grants, or may run its next time slice.
     Turn,
-    /// A node command has this reply.
+    /// The node command for which the transaction has waited has returned this reply.
     Gathered(Vec<u8>),
     Offloaded(Box<Offloaded>),
 }
 
 impl Transaction {
-    /// The plan of a transaction that has a place among the others of its core, and has not run.
+    /// The transaction's plan; `None` once it has begun to run.
     fn plan(&self) -> Option<&Plan> {
         match self {
             Self::Waiting { plan, .. } | Self::Acquiring { plan, .. } | Self::Granted { plan, .. } => Some(plan),
@@ -124,13 +125,13 @@ impl Transactions {
         self.ready.push_back((id, wake));
     }
 
-    /// Lets the next transaction go on that has been granted its keys. False if there is none. They do not run as their grants
-    /// arrive, because other cores' requests for this shard's keys would wait behind all of them.
+    /// Wakes the next transaction that has all its grants. Returns false if there is none. Transactions do not run as soon as
+    /// their grants arrive, because other cores' requests for this shard's keys would wait behind all of them.
     pub(crate) fn wake_granted(&mut self) -> bool {
         self.granted.pop_front().map(|id| self.wake(id, Wake::Turn)).is_some()
     }
 
-    /// Lets the transactions go on whose reads have ended.
+    /// Wakes the transactions whose reads from the tier have ended.
     #[inline]
     pub(crate) fn wake_fetched(&mut self) {
         let is_done =
@@ -151,8 +152,8 @@ impl Transactions {
         true
     }
 
-    /// Runs the next transaction that [is ready](Transactions::has_ready), until it ends or has to wait. Returns what it asks of
-    /// other cores, if anything.
+    /// Runs the next transaction that [is ready](Transactions::has_ready), until it ends or has to wait. Returns its query for
+    /// other cores, if it waits for one.
     pub(crate) fn run_next(&mut self, host: &mut Host, scripts: &mut ScriptRunner) -> Option<(Query, Parent)> {
         let (id, wake) = self.ready.pop_front()?;
         let (mut run, resumed) = match self.all.take(id).expect("a transaction lives until it has released its locks") {
@@ -178,7 +179,8 @@ impl Transactions {
         query.map(|query| (query, Parent { id, holds_keys }))
     }
 
-    /// Makes a transaction of a script that has taken this core's shard. Returns what it asks of other cores, if anything.
+    /// Turns a script that has taken this core's shard into a transaction. Returns its query for other cores, if it waits for
+    /// one.
     pub(crate) fn adopt_script(
         &mut self,
         view: &CoreView,

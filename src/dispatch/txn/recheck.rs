@@ -94,16 +94,17 @@ impl Transactions {
             && (holds_back(view.conditions(), &plan.task, only_reads) || awaits_slot())
     }
 
-    /// Whether a transaction is for no client, and an earlier such one of this core has not run yet. These keep their order although
-    /// the earlier one may be refused its locks: the newest mode switch must be the last, and a snapshot for replicas must follow
-    /// the switch that starts their stream.
+    /// Whether this transaction has no client, and an earlier one without a client on this core has not run yet. Such
+    /// transactions keep their order even if the earlier one is refused its locks: the newest mode switch must be the last, and a
+    /// snapshot for replicas must follow the switch that starts their stream.
     fn is_out_of_turn(&self, plan: &Plan) -> bool {
         let is_earlier = |other: &Plan| other.task.is_for_nobody() && other.sequence < plan.sequence;
         plan.task.is_for_nobody() && self.all.iter().filter_map(Transaction::plan).any(is_earlier)
     }
 }
 
-/// Rechecks a group's transaction that is about to run. A pause has waited for the group, so it does not matter.
+/// Rechecks a group's transaction that is about to run. Pauses are not checked, because a pause takes effect only after the group
+/// has run.
 pub(crate) fn in_group(host: &mut Host, kind: GroupKind, body: &Body) -> Recheck {
     // Only the connection knows what the user of a script may do.
     if kind.may_retry() && !body.caller.is_alive(&host.core.connections) {
@@ -129,7 +130,7 @@ pub(crate) fn value_in<'a>(grants: &'a [Grant], db: usize, key: &[u8]) -> Option
     })
 }
 
-/// Whether a client that waits for the reply has disconnected or, if it is blocked, was answered by somebody else.
+/// Whether a client that waits for the reply has disconnected or, if it is blocked, was answered in another way.
 pub(super) fn is_void(connections: &Connections, body: &Body) -> bool {
     match (body.caller.connection(connections), &body.form) {
         _ if body.caller.origin.is_some() => false,

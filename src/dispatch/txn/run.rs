@@ -53,9 +53,9 @@ pub(crate) struct Run {
     pub(super) out: Vec<u8>,
     pub(super) space: Workspace,
     pub(super) locks: LockSet,
-    /// In the order of `locks`.
+    /// The ticket of each grant, in the order of `locks`.
     pub(super) tickets: Vec<Ticket>,
-    /// Those of the next command, and those that were begun for each of the following ones.
+    /// The reads from the tier for the next command; and, for each command from the next one on, the reads that were begun ahead.
     pub(super) fetches: Fetches,
     pub(super) read_ahead: VecDeque<Fetches>,
     /// Set while its latest command waits for the tier, with the nanoseconds that the command has taken so far.
@@ -116,7 +116,7 @@ impl Run {
         }
     }
 
-    /// Lets the commands run, or gives the client the reply of those that do not.
+    /// Applies the result of the recheck. If the commands must not run, drops them and puts their reply into `out`.
     pub(crate) fn admit(&mut self, host: &mut Host, mut recheck: Recheck, is_watch_broken: bool) {
         if recheck == Recheck::Run && !is_watch_broken && !self.body.caller.session.is_loader {
             let changed_bytes = |store: &Store| {
@@ -133,7 +133,8 @@ impl Run {
         }
     }
 
-    /// Defers the closing of the caller's connection while the run is suspended, or (not `keeps`) catches up on it.
+    /// With `keeps`, prevents the caller's connection from being closed while the run is suspended. Without, lifts that, and
+    /// closes the connection if a close was deferred.
     pub(crate) fn keep_connection(&self, connections: &mut Connections, keeps: bool) {
         let caller = self.body.caller;
         if caller.is_alive(connections) {
@@ -145,7 +146,7 @@ impl Run {
     }
 
     /// Runs the commands, and then the other transactions of the group while the turn lasts. Only a group of [`GroupKind::Keys`]
-    /// keeps its locks beyond that; the rest of another one asks anew.
+    /// keeps its locks beyond that; for other kinds, the rest of the group asks for its locks again.
     pub(crate) fn advance(
         &mut self,
         host: &mut Host,
@@ -289,7 +290,8 @@ impl Run {
         false
     }
 
-    /// Completes the command for which the transaction has waited. Returns that if it is a script, which goes on.
+    /// Completes the command for which the transaction has waited. If that command is a script, returns it for the caller to
+    /// continue.
     fn resume(&mut self, host: &mut Host, suspension: Suspension, wake: Wake) -> Option<Box<Running>> {
         let mut script = if let Suspension::Script { script, .. } = suspension { Some(script) } else { None };
         let mut reply = Vec::new();
@@ -312,7 +314,7 @@ impl Run {
     }
 
     /// Checks the latest of EXEC's commands just before it runs, and shows it to monitors. The user or its rules may have changed
-    /// since it was queued, even within the transaction. False: it may not run, and has its error.
+    /// since it was queued, even within the transaction. Returns false if it may not run; its error is then in `out`.
     fn may_run_queued(&mut self, host: &mut Host) -> bool {
         let Host { core, mesh, .. } = host;
         let caller = self.body.caller;

@@ -62,13 +62,13 @@ pub(super) fn is_outdated(view: &CoreView, task: &Task) -> bool {
     matches!(task, Task::Node(NodeTask::Rewrite { begins_appending: false, .. })) && !view.is_logging()
 }
 
-/// Has all later changes logged in `segments`, one for each core. Without any, logging ends.
+/// Switches the logs, so that all later changes go to `segments`, one for each core. Without any, logging ends.
 pub(super) fn switch_logs(core: &mut Core, shards: &mut [Box<Shard>], segments: Vec<Segment>) {
     let node = core.view.node();
     let persistence = &node.persistence;
     persistence.set_segments(segments.iter().map(|segment| segment.seq).collect());
     if segments.is_empty() {
-        // First, so that these orders precede those for the next log.
+        // These orders are sent first, so that the coordinator gets them before any order for the next log.
         node.break_off_backup("The append-only log was switched off");
         if std::mem::take(&mut persistence.aof().is_temporary) {
             let _gone = node.to_coordinator.send(Order::RemoveTemporaryLog);

@@ -23,7 +23,7 @@ use std::sync::atomic::AtomicBool;
 
 /// A transaction's work.
 pub(crate) enum Task {
-    /// With the rest of its group, whose transactions use the same locks in turn.
+    /// A client's commands, with the rest of their group if there is one. The group's transactions use the same locks in turn.
     Client(Body, Option<Box<Group>>),
     Node(NodeTask),
 }
@@ -46,7 +46,7 @@ pub(crate) enum NodeTask {
 
 pub(crate) type OnAllShards = Box<dyn FnOnce(&mut Core, &mut Mesh, &mut [Box<Shard>])>;
 
-/// Commands of one client that run as one.
+/// The commands of one client that run atomically.
 pub(crate) struct Body {
     pub caller: Caller,
     pub commands: Vec<(&'static Registered, ArgsBuf)>,
@@ -56,10 +56,11 @@ pub(crate) struct Body {
 pub(crate) enum Form {
     /// One command, with the script that it names if that was looked up already.
     Command(Option<ScriptCall>),
-    /// MULTI/EXEC: the replies are one array, and no command blocks. `shown`: the EXEC command, if there are monitors. They are
-    /// shown each queued command as it runs, and then this.
+    /// MULTI/EXEC: the replies are one array, and no command blocks. `shown`: the EXEC command, if there are monitors. Monitors
+    /// are shown each queued command as it runs, and then the EXEC.
     Exec { is_watching: bool, shown: Option<(&'static Registered, ArgsBuf)> },
-    /// The command of a client that is blocked in it, with the flag that is claimed to answer the client.
+    /// Another attempt at a blocked client's command. The code that answers the client sets the flag, so that it is answered only
+    /// once.
     Retry(Arc<AtomicBool>),
 }
 
@@ -67,14 +68,14 @@ pub(crate) enum Form {
 pub(crate) struct Group {
     pub kind: GroupKind,
     pub(super) queue: VecDeque<Body>,
-    /// The replies of those that have run, and where those for the current client begin.
+    /// The replies of the transactions that have run, and the offset at which the replies for the current client begin.
     pub(super) replies: Replies,
     pub(super) client_began: usize,
-    /// Answers for the blocked clients that they have served, each with the client's core.
+    /// Answers for the blocked clients that the group's transactions have served, each with the client's core.
     pub(super) served: Vec<(ShardId, Answer)>,
-    /// A pause of writes concerns one of them.
+    /// One of the transactions may write, so a pause of writes applies to the group.
     pub(super) may_write: bool,
-    /// One of them is from a file or the primary, and must not fail.
+    /// One of the transactions is from a file or the primary, and must not fail.
     has_loader: bool,
     /// See [`Mesh::reserve`](crate::dispatch::mesh::Mesh::reserve).
     pub weight: usize,
@@ -91,7 +92,8 @@ impl Task {
         first.into_iter().chain(group.into_iter().flat_map(|group| &group.queue))
     }
 
-    /// Lets the commands use all present links, whose keys the caller then locks. False: there are none.
+    /// Lets the commands use all links between keys that exist now; the caller then locks the linked keys. Returns false if there
+    /// are no links.
     pub(super) fn renew_links(&mut self, hasher: &KeyHasher) -> bool {
         let (Task::Client(first, group), false) = (self, hasher.links().is_empty()) else { return false };
         let bodies = [first].into_iter().chain(group.iter_mut().flat_map(|group| &mut group.queue));

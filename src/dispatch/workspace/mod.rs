@@ -1,4 +1,5 @@
-//! Where the commands of a transaction or a script find their keys, and what they leave there: effects, events, filled keys.
+//! A workspace holds the keys on which a transaction or a script runs, and collects its effects, its events and the keys that it
+//! fills.
 //!
 //! Granted entries are put into a scratch shard, where the ordinary handlers run ([`scratch`]); granted shards are used as they
 //! are ([`whole`]). A workspace knows nothing of whose commands it runs, or of how it got its locks.
@@ -37,7 +38,8 @@ pub(crate) struct Workspace {
     /// The time for all commands of the present transaction, milliseconds since 1970: no key expires amid a transaction or a script.
     /// `None`: none has run yet.
     pub now: Option<i64>,
-    /// What TIME has told in the present transaction, microseconds since 1970.
+    /// The time that TIME has returned in the present transaction, microseconds since 1970. `None`: the next TIME reads the
+    /// clock.
     pub told_micros: Option<i64>,
     /// A node command has begun a change that other threads complete: see [`gather`](super::node::gather).
     pub is_deferred: bool,
@@ -68,7 +70,7 @@ pub(crate) struct AllShards {
 }
 
 impl Workspace {
-    /// Brings a transaction's grants together, which are in the order of their shards, and opens its log.
+    /// Builds a workspace from a transaction's grants, which are in the order of their shards.
     pub(crate) fn open(view: &CoreView, store: &Store, spare: &mut SpareShards, grants: Vec<Grant>) -> Workspace {
         let rank = grants[0].rank;
         let log = view.keeps_effects().then(Effects::default);
@@ -89,7 +91,7 @@ impl Workspace {
         Workspace { backing, log, rank, undurable: view.undurable_transaction(), ..Workspace::default() }
     }
 
-    /// What goes back to each shard of `locks`. `freeze`: see [`Returned::Shard`].
+    /// Ends the workspace, and returns the data that goes back to each shard of `locks`. `freeze`: see [`Returned::Shard`].
     pub(crate) fn close(
         &mut self,
         store: &mut Store,
@@ -127,7 +129,7 @@ impl Workspace {
         fetch::fetch(&|key| self.shard_with(own, key), wanted, reads)
     }
 
-    /// Like [`Workspace::shard_of`], to look.
+    /// Like [`Workspace::shard_of`], but read-only.
     pub(crate) fn shard_with<'a>(&'a self, own: Option<&'a Shard>, key: &[u8]) -> &'a Shard {
         match &self.backing {
             Backing::Own => own.expect("local commands run with the shard in place"),
@@ -185,7 +187,7 @@ impl Workspace {
         if hides {
             self.hide_effects(store, hidden);
         } else if let (Backing::Own, Some(shard), Some(now)) = (&self.backing, store.shard_mut(), self.now) {
-            // The way of nearly all commands of scripts.
+            // The fast path, which nearly all commands of scripts take.
             return run.run_on(view.id(), shard, now, counters, out);
         }
         let outcome = self.execute(view, store, counters, run, out);

@@ -1,5 +1,5 @@
-//! An entry's trip through a scratch shard: it is taken from its shard, commands run on it beside entries of other shards, and it
-//! returns with the news of what has happened to it.
+//! Scratch shards. An entry is taken from its shard, commands run on it together with entries of other shards, and it returns
+//! with a record of its changes.
 
 use crate::core::store::Store;
 use crate::core::view::CoreView;
@@ -54,7 +54,8 @@ pub(super) fn begin_among(shards: &[Box<Shard>], scratch: &mut Shard, keeps_effe
     begin(scratch, &shards[0].settings, shards.iter().any(|shard| shard.tracking.is_used()), keeps_effects);
 }
 
-/// Moves entries from such shards into the scratch shard. A key that is there already is not found again.
+/// Moves the entries of `locks` from the shards that this core holds into the scratch shard. A key that is there already is not
+/// found again.
 pub(super) fn gather(shards: &mut [Box<Shard>], scratch: &mut Shard, locks: &LockSet) {
     for (shard, scope) in locks {
         if let Scope::Keys { keys, db } = scope {
@@ -63,7 +64,7 @@ pub(super) fn gather(shards: &mut [Box<Shard>], scratch: &mut Shard, locks: &Loc
     }
 }
 
-/// Moves them back.
+/// Moves the entries that [`gather`] has taken back to their shards.
 pub(super) fn scatter(shards: &mut [Box<Shard>], scratch: &mut Shard, locks: &LockSet) {
     for ((shard, _), returned) in locks.iter().zip(end(scratch, locks)) {
         returned.install(&mut shards[*shard]);

@@ -12,7 +12,8 @@ use kvshard::keyspace::waiters::DbKey;
 use kvshard::serve::Served;
 use kvshard::{Shard, ShardId};
 
-/// A key frees one client for each element. So many more are gathered, as some may take from another key, or move elements to this one.
+/// A key frees one client for each element. This many further clients are gathered, as some may take from another key, or move
+/// elements to this one.
 const SPARE_WAITERS: usize = 16;
 
 impl Workspace {
@@ -67,7 +68,8 @@ impl Workspace {
     }
 }
 
-/// Gives the scratch shard the clients that the `filled` keys may free, those of the keys that these need, and so on. Returns all those keys.
+/// Gives the scratch shard the blocked clients that the `filled` keys may free, then the clients blocked on the other keys that
+/// those need, and so on. Returns all these keys.
 fn gather_waiters(shards: &[Box<Shard>], scratch: &mut Shard, filled: &[DbKey]) -> LockSet {
     let hasher = &shards[0].hasher;
     let mut found = HashSet::new();

@@ -1,8 +1,9 @@
 //! How much of a leader's stream is in its own log, and to which position a start would return.
 //!
-//! A leader sends a window while its cores write it, so a crash can leave the log short of the stream. The
-//! [position file](crate::persistence::position) therefore gets a record only when the segments have all of the previous one: one of its
-//! two slots is always met. With `appendfsync always` the record is synced beside the segments, and a window counts when both are on disk.
+//! A leader sends a window while its cores write it, so a crash can leave the log short of the stream. The [position
+//! file](crate::persistence::position) therefore gets a record only when the segments have all data of the previous record. So
+//! the segments always reach the record in at least one of its two slots. With `appendfsync always` the record is synced beside
+//! the segments, and a window counts when both are on disk.
 
 use crate::exchange::durability::Until;
 use crate::peers::Peers;
@@ -14,25 +15,26 @@ use std::collections::VecDeque;
 
 #[derive(Default)]
 pub(super) struct Logged {
-    /// Where the logs end with the commands that are fed and not yet in the stream; and when they have them.
+    /// Where the logs end after the commands that are fed and not yet in the stream, and the token that says when the logs have
+    /// those commands.
     fed: Option<(Vec<LogEnd>, Until)>,
     /// The windows that are not in the log yet, each with the offset before it.
     unwritten: VecDeque<(Offset, Until)>,
     /// The stream's end after the last window; `None`: the node has not been looked at as a primary yet.
     last_write: Option<Offset>,
     unrecorded: Option<(Position, Vec<LogEnd>, Until)>,
-    /// The last record, until the segments have its window. With its position if it is synced.
+    /// The last record of the position file, until the segments have its window; with its position if the record was synced.
     unmet: Option<(Option<Position>, Until)>,
     durable: Option<(ReplId, Offset)>,
 }
 
 impl Logged {
-    /// The node is a replica.
+    /// Resets the state, because the node is a replica now.
     pub(super) fn end_lead(&mut self) {
         *self = Logged { unmet: self.unmet.take().map(|(_, until)| (None, until)), ..Logged::default() };
     }
 
-    /// `checkpoint`: the last one that is on disk.
+    /// Reports how far a leader's data has come. `checkpoint`: the last checkpoint that is on disk.
     pub(super) fn data(&mut self, history: &History, syncs: bool, checkpoint: Option<(ReplId, Offset)>) -> Data {
         self.note_written();
         let end = history.offset();

@@ -35,7 +35,7 @@ use waiters::RoleOrder;
 
 pub(super) use waiters::Waiter;
 
-/// Commands wait while so many bytes are not committed.
+/// Commands wait while more than this many bytes of the stream are not committed.
 const UNCOMMITTED_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Default)]
@@ -44,13 +44,13 @@ pub(super) struct Majority {
     channels: Channels,
     state_file: StateFile,
     logged: Logged,
-    /// What the others were last told.
+    /// The member's state when the other members were last notified of a change.
     told: Option<News>,
     askers: Vec<talk::Asker>,
     orders: Vec<RoleOrder>,
-    /// The node has taken writes as a primary without the mode. No existing group may replace these.
+    /// The node has taken writes as a primary without majority commit. No existing group's data may replace them.
     has_own_writes: bool,
-    /// The mode has been on in this process.
+    /// Majority commit has been on at some time in this process.
     has_begun: bool,
     /// The next output, which a core has left to the peers thread.
     left: Option<Output<Waiter>>,
@@ -140,7 +140,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// True if an output has changed the facts.
+    /// Runs one step of the machine. Returns true if an output has changed the facts.
     fn step_consensus(&mut self) -> bool {
         if self.context.config.commits_by_majority() && self.majority.consensus.group().is_some() {
             self.machine.keep_backlog(self.context.now, &mut self.outputs);
@@ -153,7 +153,8 @@ impl<T: Transport> Peers<T> {
         self.perform_group_outputs()
     }
 
-    /// True if an output has changed the facts. A core stops before one that may wait for the disk.
+    /// Carries out the machine's outputs. Returns true if one has changed the facts. On a core, stops before an output that may
+    /// wait for the disk.
     fn perform_group_outputs(&mut self) -> bool {
         let mut has_changed = false;
         while let Some(output) = self.majority.left.take().or_else(|| self.majority.consensus.next_output()) {
@@ -214,7 +215,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// True if the machine has to look again.
+    /// Carries out one output. Returns true if the facts may have changed, so that the machine needs another step.
     fn perform_for_group(&mut self, output: Output<Waiter>) -> bool {
         match output {
             Output::Store(write) => self.store(write),
@@ -340,7 +341,7 @@ impl<T: Transport> Peers<T> {
         }
     }
 
-    /// Lets the node take the role that it was told.
+    /// After the node has left its group, gives it the role that `replicaof` names.
     fn take_own_role(&mut self) {
         log::notice("This node is in no group any more.");
         self.majority.has_own_writes |= !self.context.config.commits_by_majority();

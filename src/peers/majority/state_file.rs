@@ -17,7 +17,7 @@ use std::path::Path;
 
 #[derive(Default)]
 pub(super) struct StateFile {
-    /// What this process has written last, with the data files that it names.
+    /// `majority.conf` as this process has written it last, with the name of the data files that it describes.
     written: Option<(File, String)>,
     /// `majority.progress`, once this process has written it.
     progress: Option<File>,

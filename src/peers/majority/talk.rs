@@ -19,7 +19,7 @@ const MODE_IS_OFF: &str = "replication-commit is not majority on this node";
 /// A member that waits for this one's message.
 pub(super) struct Asker {
     asking: Asking,
-    /// Its own message had [`Message::progress`].
+    /// That member's message had [`Message::progress`], so the reply may have it too.
     reads_progress: bool,
 }
 

@@ -1,4 +1,5 @@
-//! What waits for a majority, or for the group to give the node its role.
+//! The replies and transfers that wait for a majority, and the REPLICAOF commands that wait for the group to give the node its
+//! role.
 
 use super::Majority;
 use crate::exchange::coordinator::ToCore;
@@ -20,14 +21,14 @@ pub(in crate::peers) enum Waiter {
     Reply(Asking, Vec<u8>),
     /// The keys of a MIGRATE.
     Transfer(Box<Transfer>, Asking),
-    /// Reads of these keys need a barrier until they are dropped.
+    /// Keys with uncommitted writes. Reads of them need a barrier until this waiter is dropped.
     Keys(Vec<WrittenKeys>),
 }
 
 /// A REPLICAOF that is not answered yet.
 pub(super) struct RoleOrder {
     asking: Asking,
-    /// It is NO ONE.
+    /// The command is REPLICAOF NO ONE.
     leads: bool,
     until_ms: i64,
 }
@@ -44,7 +45,7 @@ impl Majority {
 }
 
 impl<T: Transport> Peers<T> {
-    /// Call this when all that was fed is in the stream. `has_grown`: some of that has not been sent yet.
+    /// Call this when all fed commands are in the stream. `has_grown`: some of them have not been sent yet.
     pub(in crate::peers) fn place_barriers(&mut self, has_grown: bool) {
         if self.majority.consensus.group().is_some() {
             let offset = self.machine.endpoint().offset();

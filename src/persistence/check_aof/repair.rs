@@ -23,9 +23,9 @@ pub(crate) struct Checked {
     pub name: String,
     pub path: PathBuf,
     pub size: u64,
-    /// Where it is to end.
+    /// The length to which the file is to be cut.
     pub end: u64,
-    /// The operations up to there, if it is an incremental file that a start's rules were applied to.
+    /// The file's contents up to `end`. `None` unless it is an incremental file that was checked by the rules of a node's start.
     pub contents: Option<Contents>,
 }
 
@@ -37,7 +37,7 @@ impl Checked {
 
 /// A file as a start reads it.
 pub(crate) struct Reading {
-    /// Up to the first damage.
+    /// The file's contents up to the first damage.
     pub contents: Contents,
     pub damage: Option<String>,
     /// The damage is an unfinished end.
@@ -86,7 +86,7 @@ pub(crate) fn read_as_start(path: &Path, range: Range<u64>, segment: Option<Segm
 }
 
 impl Check<'_> {
-    /// Refuses a moment before the base was written. Only an RDB says when that was.
+    /// Refuses a timestamp from before the base was written. Only a base in RDB format records that time.
     pub(super) fn check_coverage(&mut self, base: Option<PathBuf>, files: &[Checked]) -> Result<(), Stop> {
         let to = self.to_timestamp;
         let created = base.iter().flat_map(|base| header_fields(base)).find(|(name, _)| name == b"ctime");
@@ -100,7 +100,7 @@ impl Check<'_> {
         self.stop(&format!("The AOF has nothing before timestamp {to}: its base is newer, aborting...\n"))
     }
 
-    /// Also cuts what goes on from the parts that other files have lost, or are about to lose.
+    /// Also cuts the commands that depend on data which other files have lost, or are about to lose.
     pub(super) fn cut_dependents(&mut self, files: &mut [Checked]) -> Result<(), Stop> {
         let contents: Vec<Contents> = files.iter().filter_map(Checked::contents_after_cut).collect();
         let paths: Vec<&Path> = files.iter().filter(|file| file.contents.is_some()).map(|file| &*file.path).collect();

@@ -13,8 +13,8 @@ use kvshard::command::{ArgsBuf, Merge};
 use kvshard::{Args, Reply};
 use smallvec::SmallVec;
 
-/// A part of a reply is shared if it has so many bytes, and its fragment's reply is not smaller than the whole buffer by more than
-/// this factor.
+/// A part of a reply is shared instead of copied if it has at least `SHARED_PART_MIN` bytes, and the batch's buffer is at most
+/// `SHARED_RATIO_MAX` times as long as the fragment's reply.
 const SHARED_PART_MIN: usize = if cfg!(test) { 7 } else { 16 << 10 };
 const SHARED_RATIO_MAX: usize = 16;
 
@@ -43,7 +43,7 @@ impl Reader<'_> {
 }
 
 impl Round {
-    /// Appends the reply of a transaction that has all its results. Returns what has to go with it.
+    /// Appends the reply of a transaction that has all its results. Returns the reply's extras, if it has any.
     pub(super) fn merge(&self, core: &mut Core, txn: &ScatteredTxn, out: &mut Vec<u8>) -> Option<Box<ReplyExtras>> {
         let session = &self.runs[txn.run as usize].run.session;
         core.counters.charge(session.user);

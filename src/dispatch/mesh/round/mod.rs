@@ -25,9 +25,10 @@ use kvshard::keyspace::Key;
 use kvshard::{Args, Flags, ShardId};
 use std::ops::Range;
 
-/// A fragment brings the hashes of so many keys, which its shard prefetches. Its handler prefetches the others as it goes.
+/// A fragment brings the hashes of at most this many keys, which its shard prefetches. Its handler prefetches the others as it
+/// goes.
 const HASHED_KEYS_MAX: u32 = 32;
-/// What a command counts in addition to its arguments, bytes.
+/// The bytes that a command adds to its [`weight`] besides its arguments.
 const COMMAND_BYTES: usize = 128;
 
 /// A command with its only key, if that is known.
@@ -49,7 +50,7 @@ pub(crate) struct Round {
     steps: Vec<Step>,
     txns: Vec<ScatteredTxn>,
     commands: Vec<ScatteredCommand>,
-    /// Where the fragments of these commands are.
+    /// For each fragment of `commands`, its batch and its index there.
     fragments: Vec<BatchEntry>,
     /// For each key of a command that is divided by its keys: which of its fragments has it.
     order: Vec<u16>,
@@ -57,14 +58,14 @@ pub(crate) struct Round {
     batches: Vec<(ShardId, Option<Box<Batch>>)>,
     /// Until the round is posted, by shard: its position in `batches` plus one; 0: it has no batch.
     positions: Vec<u16>,
-    /// What the steps need of the order.
+    /// The place that the steps need in the order.
     need: PlaceNeed,
-    /// The posted batches that have not come back, and the transactions that are not answered.
+    /// The number of posted batches that have not come back, and the number of transactions that are not answered.
     away: usize,
     open_txns: usize,
     /// Some fragments had to wait for their keys.
     has_queued: bool,
-    /// The replies of its transactions are merged only for the statistics, which another core can do.
+    /// No client reads the replies. Those of transactions are merged only for the statistics, and any core can do that.
     is_unread: bool,
     uses: Vec<KeyUse>,
 }
@@ -72,19 +73,19 @@ pub(crate) struct Round {
 struct PlannedRun {
     run: StepRun,
     first_step: u32,
-    /// Its shares that have not come back.
+    /// The number of the run's shares that have not come back.
     missing: u32,
 }
 
 #[derive(Clone, Copy)]
 enum Step {
     Op(BatchEntry),
-    /// Its position in [`Round::txns`].
+    /// A transaction, by its index in [`Round::txns`].
     Txn(u32),
     Answered,
 }
 
-/// An op or a fragment.
+/// The location of an op or a fragment: the index of its batch, and its index there.
 #[derive(Clone, Copy)]
 struct BatchEntry {
     batch: u32,
@@ -92,7 +93,7 @@ struct BatchEntry {
 }
 
 struct ScatteredTxn {
-    /// Its run's position, and its own.
+    /// The index of the transaction's run, and the index of its step.
     run: u32,
     step: u32,
     is_exec: bool,
@@ -111,14 +112,15 @@ struct ScatteredCommand {
     order: Range<usize>,
 }
 
-/// What a command counts against the limit on a core's commands under way.
+/// The bytes that a command counts against the limit on a core's commands under way.
 #[inline]
 pub(crate) fn weight(args: Args<'_>) -> usize {
     COMMAND_BYTES + args.extent()
 }
 
 impl Round {
-    /// One for the primary's stream. Its steps have the sequence numbers from 0 on, until [`Round::address_to`].
+    /// A round for the primary's stream, whose replies no client reads. Its steps have the sequence numbers from 0 on, until
+    /// [`Round::address_to`].
     pub(crate) fn unread() -> Box<Round> {
         Box::new(Round { is_unread: true, ..Round::default() })
     }
@@ -137,7 +139,7 @@ impl Round {
         self.terms.is_barrier
     }
 
-    /// That of the batches that are here.
+    /// The total weight of the batches that are on the origin core.
     pub(crate) fn weight(&self) -> usize {
         self.present().map(|batch| batch.weight).sum()
     }
@@ -150,7 +152,7 @@ impl Round {
         })
     }
 
-    /// Makes the next step one of this run.
+    /// Makes the next step part of `run`: continues the last run if it matches, and otherwise begins a new one.
     #[inline]
     pub(crate) fn join(&mut self, run: StepRun, shards: usize) {
         let _account = Account::Mesh.enter();
@@ -317,7 +319,8 @@ impl Round {
         self.fragments.push(BatchEntry { batch: position, index });
     }
 
-    /// A shard's batch with its position. Its last share takes an op or a fragment of the last run.
+    /// Returns the index of a shard's batch and the batch, with a last share that is ready for an op or a fragment of the last
+    /// run.
     #[inline(always)]
     fn batch_for(&mut self, shard: ShardId, is_op: bool, pool: &mut Pool<Batch>) -> (u32, &mut Batch) {
         if self.positions[shard] == 0 {
@@ -364,7 +367,7 @@ impl Round {
         }
     }
 
-    /// Gives the round its id and the rank of its first step, and hands out the batches. Returns what it needs of the order.
+    /// Gives the round its id and the rank of its first step, and hands out the batches. Returns the place that the round needs.
     pub(super) fn close(&mut self, id: PendingId, first_txn: u32, mut send: impl FnMut(ShardId, Box<Batch>)) -> PlaceNeed {
         let now = if self.txns.is_empty() { 0 } else { wall_ms() };
         self.terms = Terms { round: id, now, rank: Rank { txn: first_txn, ..Rank::default() }, ..self.terms };

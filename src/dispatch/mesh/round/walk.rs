@@ -1,7 +1,7 @@
 //! The origin core takes a round's batches back, and walks each run once all its shares are there.
 //!
-//! A run waits only for the shards that it uses. A step that had to wait, or whose reply has left its batch already, leaves a hole
-//! among the run's replies, which is filled by its sequence number.
+//! A run waits only for the shards that it uses. The walk skips a step that had to wait, or whose reply has left its batch
+//! already. Such a reply is delivered separately, by its sequence number.
 
 use super::super::batch::{Batch, FragmentEnd};
 use super::super::pending::Caller;
@@ -67,7 +67,7 @@ impl Round {
         let run = self.runs[number].run;
         let first_step = self.runs[number].first_step;
         let origin = |step: u32| run.origin.later(step - first_step);
-        // The first of the steps whose replies are in the buffer, and in no item.
+        // The first step whose reply is in the buffer but not yet covered by an item.
         let mut open = steps.start;
         for step in steps.clone() {
             let start = replies.bytes.len();
@@ -104,7 +104,7 @@ impl Round {
         replies.end_several(origin(open), steps.end - open, replies.bytes.len());
     }
 
-    /// For a transaction whose run has all its shares.
+    /// Whether all fragments of a transaction have their results. All shares of its run must be back.
     fn is_complete(&self, txn: &ScatteredTxn) -> bool {
         let mut entries =
             self.commands[txn.commands.clone()].iter().flat_map(|command| &self.fragments[command.fragments.clone()]);
@@ -121,7 +121,7 @@ impl Round {
         self.away == 0 && (self.open_txns == 0 || self.is_withdrawn())
     }
 
-    /// Whether a shard has not let this round read its whole databases. Then it has no replies.
+    /// Whether the round reads whole databases and a shard has withdrawn its batch. The round then has no replies.
     pub(in super::super) fn is_withdrawn(&self) -> bool {
         self.is_barrier() && self.present().any(|batch| batch.is_withdrawn)
     }
@@ -156,7 +156,7 @@ impl Round {
         }
     }
 
-    /// The batches that are here.
+    /// The round's batches; `None` for one that is away or was released.
     pub(in super::super) fn batches_mut(&mut self) -> impl Iterator<Item = &mut Option<Box<Batch>>> {
         self.batches.iter_mut().map(|(_, batch)| batch)
     }
