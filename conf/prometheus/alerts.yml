@@ -198,7 +198,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The newest moment that {{ $labels.instance }} can restore is {{ $value | humanizeDuration }} old."
+          summary: "The newest restore point of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
 
       - alert: KvcoreArchiverGone
         expr: present_over_time(kvcore_archive_age_seconds[1d]) unless on (job) kvcore_archive_age_seconds
@@ -213,11 +213,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} could not continue a stream, so some moments cannot be restored."
+          summary: "{{ $labels.instance }} could not continue a stream, so some restore points are missing."
 
       - alert: KvcoreArchiveLostObjects
         expr: kvcore_archive_last_loss_time_seconds > 0 > time() - 86400
         labels:
           severity: critical
         annotations:
-          summary: "The store of {{ $labels.instance }} has lost objects that the newest moment needed."
+          summary: "The store of {{ $labels.instance }} has lost objects that the newest restore point needed."

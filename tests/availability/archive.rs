@@ -64,7 +64,7 @@ fn a_flush_and_a_mass_deletion_are_found_and_undone() {
     assert_eq!((client.run("GET order:7"), client.run("DBSIZE")), (Value::bulk("old"), Value::Integer(1500)));
 
     assert!(archive.ask(&["--check"]).unwrap().contains("A node has loaded 1 keys"));
-    for (moment, why) in [(whole - 1000, "before the first moment"), (whole + 1000, "after the last moment")] {
+    for (moment, why) in [(whole - 1000, "before the first restore point"), (whole + 1000, "after the last restore point")] {
         assert!(archive.try_restore(moment, &[]).unwrap_err().contains(why));
     }
     let used = archive.try_restore(whole, &[]).unwrap();

@@ -181,7 +181,9 @@ async fn tend_store(archiver: &Archiver, keep: Duration) -> Trouble {
         }
         for shard in &shards {
             if stored.get(shard).is_some_and(|moment| !catalog.windows(shard).iter().any(|window| window.contains(moment))) {
-                report::log(&format!("Shard {shard}: the store has lost objects that the newest moment needs. A base is taken."));
+                report::log(&format!(
+                    "Shard {shard}: the store has lost objects that the newest restore point needs. A snapshot is taken."
+                ));
                 archiver.metrics.note_loss(shard);
                 archiver.lost.borrow_mut().insert(shard.clone());
             }

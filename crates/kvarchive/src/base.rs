@@ -53,7 +53,7 @@ pub(crate) async fn take(
     };
     let tell = |state: &str, parts: &[Object]| {
         let stored = HumanBytes(parts.iter().map(|part| part.bytes).sum());
-        report::log(&format!("Shard {shard}: the base of {} {state} {stored}.", report::time(second)));
+        report::log(&format!("Shard {shard}: the snapshot of {} {state} {stored}.", report::time(second)));
     };
     let spill = Spill::new(PARTS_AT_ONCE);
     let (queue, mut queued) = unbounded_channel::<(Name, Waiting<'_>)>();

@@ -47,7 +47,7 @@ impl BaseReader {
 
     pub(crate) fn read(&mut self, part: &[u8]) -> Result<(), Trouble> {
         while let Some(reader) = &mut self.reader {
-            match reader.next(part).map_err(|error| format!("A base cannot be read: {error}."))? {
+            match reader.next(part).map_err(|error| format!("A snapshot cannot be read: {error}."))? {
                 None => break,
                 Some(Event::SelectDb(database)) => self.database = database as u32,
                 Some(Event::Key(record)) => self.expiries.set(self.database, &record.key, record.expiry_ms),

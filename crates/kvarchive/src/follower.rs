@@ -365,7 +365,7 @@ impl Follower {
                 }
                 self.catalog.keep_from(&session.id, start);
             }
-            Err(why) => self.troubles.log(format!("Shard {}: the base has failed: {why}.", self.shard)),
+            Err(why) => self.troubles.log(format!("Shard {}: the snapshot has failed: {why}.", self.shard)),
         }
     }
 }

@@ -114,14 +114,14 @@ impl Metrics {
             (
                 "age_seconds",
                 "gauge",
-                "The age of the newest moment that can be restored.",
+                "The age of the newest restore point.",
                 // A moment in the future is as wrong as an old one.
                 report::now().abs_diff(newest),
             ),
             (
                 "gaps_total",
                 "counter",
-                "How often a stream could not be continued, so that a new base was needed.",
+                "How often a stream could not be continued, so that a new snapshot was needed.",
                 self.gaps.get(),
             ),
             ("last_gap_time_seconds", "gauge", "When the last gap was found, or 0.", self.last_gap.get() as u64),

@@ -182,7 +182,7 @@ pub(crate) async fn ends<'a>(store: &Store, catalog: &'a Catalog) -> Result<Stat
 /// Those of the shards that the server had at the end, each with its last moment.
 async fn last_logs<'a>(store: &Store, catalog: &'a Catalog) -> Result<Vec<(i64, &'a Object)>, Trouble> {
     let newest = catalog.shards().into_iter().filter_map(|shard| catalog.newest(shard)).max_by_key(|(last, _)| *last);
-    let (last, log) = newest.ok_or("The archive has no moment yet.")?;
+    let (last, log) = newest.ok_or("The archive has no restore point yet.")?;
     let shards = store.get(&log.name).await?.header.shards;
     if shards.is_empty() {
         return Ok(vec![(last, log)]);
@@ -196,14 +196,14 @@ fn refusal(catalog: &Catalog, shard: &str, moment: i64) -> Trouble {
     let after = windows.iter().map(|window| *window.start()).filter(|first| *first > moment).min();
     let why = match (before.map(time), after.map(time)) {
         (Some(before), Some(after)) => {
-            format!("it is in a gap, or a step of the clock has skipped it. The nearest moments are {before} and {after}")
+            format!("it is in a gap, or a step of the clock has skipped it. The nearest restore points are {before} and {after}")
         }
-        (None, Some(first)) => format!("it is before the first moment, {first}"),
+        (None, Some(first)) => format!("it is before the first restore point, {first}"),
         (Some(last), None) if !catalog.logs_at(shard, moment).is_empty() => {
-            format!("it is behind a gap. The last moment is {last}")
+            format!("it is behind a gap. The last restore point is {last}")
         }
-        (Some(last), None) => format!("it is after the last moment, {last}"),
-        (None, None) => "there is no base with the logs that follow it".to_owned(),
+        (Some(last), None) => format!("it is after the last restore point, {last}"),
+        (None, None) => "the archive has no snapshot together with the writes that follow it".to_owned(),
     };
     let of_shard = if shard == MAIN_SHARD { String::new() } else { format!(" for shard {shard}") };
     format!("{} cannot be restored{of_shard}: {why}.", time(moment))

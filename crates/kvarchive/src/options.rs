@@ -34,7 +34,7 @@ pub struct Options {
     /// Go on with an archive that another server has begun
     #[arg(long, requires = "archive", help_heading = ARCHIVING)]
     pub(crate) take_over: bool,
-    /// Remove what only older moments need
+    /// How long you can go back
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration, requires = "archive", help_heading = ARCHIVING)]
     pub(crate) keep: Duration,
     /// Take a snapshot at least this often
@@ -87,7 +87,7 @@ pub struct Options {
     /// Also overwrite keys that are in another state now
     #[arg(long, requires = "into", help_heading = RESTORING)]
     pub(crate) replace: bool,
-    /// Show the moments that can be restored
+    /// Show the restore points: the times to which you can go back
     #[arg(long, requires = "restore", conflicts_with_all = ["to", "deletions", "check"], help_heading = RESTORING)]
     pub(crate) list: bool,
     /// Show the flushes, and the seconds in which at least so many keys were deleted or set to expire
@@ -100,7 +100,7 @@ pub struct Options {
     /// With --deletions or --history: look only at the archive's last hours, such as 2h
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "restore", help_heading = RESTORING)]
     pub(crate) last: Option<Duration>,
-    /// Verify every object, and load the latest moment or that of --to
+    /// Verify every object, and load the latest restore point or that of --to
     #[arg(long, requires = "restore", conflicts_with_all = ["into", "shard"], help_heading = RESTORING)]
     pub(crate) check: bool,
     /// A node's configuration. The node that loads the data meanwhile takes databases, the tier and the like from it
@@ -127,7 +127,7 @@ impl Options {
                 actions.into_iter().filter(|is_given| *is_given).count() != 1,
                 "--restore needs one of --dir, --into, --list, --deletions, --history and --check.",
             ),
-            ((copies || writes) && !omits && self.to.is_none(), "Say with --to which moment to restore; --list shows them."),
+            ((copies || writes) && !omits && self.to.is_none(), "Name a restore point with --to; --list shows them."),
             (copies && !omits && self.keys.is_none(), "Say with --keys which keys to copy; '*' is all."),
             (self.keys.is_some() && !copies && !omits, "--keys needs --into or --without."),
             (self.db.is_some() && writes && !omits, "--dir restores all databases. For one, use --into."),

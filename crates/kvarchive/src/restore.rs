@@ -43,7 +43,7 @@ pub(crate) async fn run(url: &str, options: &Options, tls: MakeTls) -> Result<Ou
     let Some(last) =
         archive.catalog.shards().iter().filter_map(|shard| archive.catalog.newest(shard)).map(|(last, _)| last).max()
     else {
-        return Err(format!("{url} has no archive, or none with a moment yet."));
+        return Err(format!("{url} has no archive, or none with a restore point yet."));
     };
     let since = options.last.map_or(0, |duration| last - duration.as_secs() as i64);
     let survey = Survey { store: &archive.store, catalog: &archive.catalog, vocabulary: &archive.vocabulary, since };

@@ -51,7 +51,7 @@ impl Spill {
             match self.write(frame.clone()).await {
                 Ok(waiting) => return waiting,
                 Err(error) => report::log(&format!(
-                    "A base cannot wait in TMPDIR: {error}. It goes on at the store's pace, and new replicas wait for it."
+                    "A snapshot cannot wait in TMPDIR: {error}. It goes on at the store's pace, and new replicas wait for it."
                 )),
             }
             self.is_full.set(true);

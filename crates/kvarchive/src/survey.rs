@@ -170,7 +170,7 @@ impl Survey<'_> {
     }
 
     async fn expiries_of(&self, parts: &[&Object]) -> Result<Expiries, Trouble> {
-        let mut progress = Progress::of_bytes("Reading a base", parts.iter().map(|part| part.bytes).sum());
+        let mut progress = Progress::of_bytes("Reading a snapshot", parts.iter().map(|part| part.bytes).sum());
         let mut reader = BaseReader::new();
         let mut contents = self.store.get_all(parts);
         while let Some((part, content)) = contents.next().await {
