@@ -1,4 +1,4 @@
-//! The format of a recording, which `docs/replay.md` describes for users.
+//! The format of a recording, which `docs/replay-reference.md` describes for users.
 //!
 //! ```text
 //! file    "kvcore-traffic 1\n", block…
