@@ -1,6 +1,6 @@
 //! One connection: the link to the peer, the client behind it, and why its next command has to wait.
 //!
-//! An idle connection costs what this struct costs.
+//! An idle connection takes no memory beyond this struct.
 
 use super::client::{Client, Special};
 use super::counters::Counters;
@@ -25,11 +25,11 @@ pub(crate) const STALLED_INPUT_MAX: usize = 1 << 20;
 const BEFORE_OPERATION_MAX: usize = 2 << 10;
 
 pub(crate) struct Connection {
-    /// Distinguishes this connection from earlier ones in the same place of the slab.
+    /// Distinguishes this connection from earlier ones that had the same index in the slab.
     pub generation: u32,
     /// Why no further command of this connection may be started now.
     pub stall: Stall,
-    /// The connection's latest transaction in a group. It may have been answered since.
+    /// The connection's latest transaction in a group. That transaction may have been answered since.
     pub joined: Option<Joined>,
     pub link: Link,
     pub client: Client,
@@ -41,11 +41,11 @@ pub(crate) struct Connection {
 pub(crate) enum GroupKind {
     /// Each shard runs its fragments in place. They travel in the core's round, which no connection has to wait for.
     Fragments,
-    /// The same for commands that read whole databases.
+    /// Like `Fragments`, for commands that read whole databases.
     ScatterRead,
     /// The origin core locks the keys.
     Keys,
-    /// The same for scripts, which may turn out to need more.
+    /// Like `Keys`, for scripts, which may turn out to need more keys.
     Scripts,
     /// The origin core locks all shards.
     AllShards,
@@ -68,7 +68,7 @@ impl GroupKind {
 /// A transaction's membership in a group.
 #[derive(Clone, Copy)]
 pub(crate) struct Joined {
-    /// The place of its reply.
+    /// The sequence number of the transaction's reply.
     pub place: ReplySeq,
     pub kind: GroupKind,
     /// The number of the group among its core's groups of that kind.
@@ -79,7 +79,7 @@ pub(crate) struct Joined {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stall {
     None,
-    /// A transaction or a gathering is under way; it resumes the connection.
+    /// A transaction or a gathering is under way. Its end resumes the connection.
     Pending,
     /// A blocking command, a script or a command on all keys was sent to another core or parked. Its reply resumes the
     /// connection, unless the client turns out to be blocked.
@@ -177,7 +177,7 @@ impl Connection {
     }
 
     /// Whether the client's last command is EXEC or a key command that is running as a transaction. Redis would also send nothing
-    /// before it ends.
+    /// before such a command ends.
     fn awaits_keys(&self) -> bool {
         let ends_soon = |command: &Registered| match command.run {
             Run::Shard(_) => !command.flags().has(Flags::BLOCKING),
@@ -193,7 +193,7 @@ impl Connection {
     }
 
     /// Whether the output is to wait for replies of other cores, to leave with them in one send.
-    pub(crate) fn holds_output(&mut self) -> bool {
+    pub(super) fn holds_output(&mut self) -> bool {
         let awaits_long = self.may_wait_long() || self.link.closing.has_begun();
         let has_more_soon = self.awaits_keys() || (self.awaits_script() && self.link.input.pending() > 0);
         let is_little = self.link.output.sendable() < BEFORE_OPERATION_MAX;
@@ -205,12 +205,12 @@ impl Connection {
     pub(super) fn push(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let _account = Account::Clients.enter();
         let blocked = match self.stall {
-            Stall::AwaitingBlock(place) => Some(place),
+            Stall::AwaitingBlock(seq) => Some(seq),
             Stall::Blocked => self.client.blocked.as_ref().and_then(|blocked| blocked.place),
             _ => None,
         };
         match blocked {
-            Some(place) => self.link.output.write_before(place, write),
+            Some(seq) => self.link.output.write_before(seq, write),
             None => self.link.output.write(write),
         }
     }

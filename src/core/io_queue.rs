@@ -1,22 +1,39 @@
 //! The socket work that a core's logic asks of its reactor, which performs it at the end of the turn.
 //!
-//! A queue may name a connection twice, or one that has closed since: the reactor looks at the connection before it acts.
+//! A queue may name a connection twice, or one that has closed since: [`Sockets`](super::sockets::Sockets) checks each
+//! connection before the reactor acts on it.
 
 use crate::exchange::ConnectionId;
+use std::os::fd::RawFd;
 
 /// A kind of work on a connection.
 #[derive(Clone, Copy)]
 pub(crate) enum Io {
-    /// Send its output. Queued only by `Connections::want_flush`.
+    /// Send the connection's output. Queued only by `Connections::want_flush`.
     Flush,
-    /// Close it, if it is closing and has nothing left to wait for.
+    /// Close the connection, if it is closing and has nothing left to wait for.
     Close,
-    /// Arm its receive, if it wants input.
+    /// Arm the connection's receive, if it wants input.
     Receive,
-    /// Cancel its receive, if it wants no input.
+    /// Cancel the connection's receive, if it wants no input.
     CancelReceive,
-    /// Hand it to another core, once it has nothing in flight. Must remain the last kind.
+    /// Hand the connection to another core, once it has nothing in flight. Must remain the last kind.
     Move,
+}
+
+/// A connection's socket, as an operation in the kernel names it. The operation may outlive the connection; `generation` then
+/// tells that connection from a later one with the same index.
+#[derive(Clone, Copy)]
+pub(crate) struct SocketId {
+    pub fd: RawFd,
+    pub index: ConnectionId,
+    pub generation: u32,
+}
+
+/// The bytes of one send.
+pub(crate) struct Transmit {
+    pub socket: SocketId,
+    pub bytes: Vec<u8>,
 }
 
 #[derive(Default)]

@@ -39,6 +39,7 @@ pub(crate) mod settings;
 pub(crate) mod shared;
 mod shorthands;
 pub(crate) mod slot_use;
+pub(crate) mod sockets;
 pub(crate) mod spare;
 pub(crate) mod stalled;
 pub(crate) mod store;
@@ -78,7 +79,8 @@ use timing::Profiler;
 use tracking::Caches;
 use view::CoreView;
 
-/// The owners of a core's state. A function takes those that it uses; node commands and jobs, which may use any, take the core.
+/// The parts that own a core's state. A function takes only the parts that it uses. Node commands and jobs may use any part, so
+/// they take the whole core.
 pub(crate) struct Core {
     pub view: CoreView,
     pub store: Store,

@@ -5,8 +5,8 @@
 //! unsafe obligation towards the kernel ends here: a caller hands over owned memory or plain descriptors and gets
 //! [`Completion`]s back.
 //!
-//! Refuses to know: connections, clients, commands. A caller names its operations with a [`Token`] and finds its own
-//! state machine by it.
+//! Refuses to know: the state of connections, clients and commands. The loop ([`runtime`]) names each operation with a [`Token`],
+//! by which it tells the engine whose result has come.
 //!
 //! A turn of a core's loop is: take completions until there are none, act on them (receive, recycle, send), then call
 //! [`Ring::submit_and_wait`] once. Replies and unsynced log writes are handed to the kernel before that, synchronously.

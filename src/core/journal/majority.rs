@@ -1,7 +1,8 @@
 //! A core's side of `replication-commit majority`: which connections' replies wait for a majority, and the barriers for them.
 //!
-//! Commands run and release their keys at once. Only the last step of a reply waits, on the core that has the socket. Whatever a
-//! reply shows has its place before, so a barrier that goes through the order comes behind it.
+//! Commands run and release their keys at once. Only the last step of a reply waits, on the core that has the socket. Every write
+//! that a reply shows has its place before the reply is sent, so a barrier that then goes through the order comes behind that
+//! write.
 //!
 //! Under a lease, a reply needs no barrier if it shows no [uncommitted key](crate::exchange::uncommitted).
 //!
@@ -11,10 +12,12 @@
 use super::Journal;
 use crate::core::connection::{Connection, Stall};
 use crate::core::connections::Connections;
+use crate::core::io_queue::{Io, Transmit};
 use crate::core::link::obligations::Obligations;
 use crate::core::store::Store;
 use crate::core::view::CoreView;
 use crate::exchange::ConnectionId;
+use crate::exchange::order::PlaceNeed;
 use crate::exchange::peers::{Barrier, ToPeers};
 use crate::exchange::uncommitted::{KeyBucket, WrittenKeys};
 use kvreplication::majority::service::Service;
@@ -23,19 +26,29 @@ use kvshard::Flags;
 use kvshard::effects::{Effects, KeyFinder};
 use std::collections::VecDeque;
 
+/// A core's barriers, and the output that waits for them. A *ticket* is the number of a barrier.
 #[derive(Default)]
 pub(crate) struct Tickets {
+    /// The ticket of the latest barrier.
     issued: u64,
-    /// Nothing has run since the last barrier was sent.
+    /// No command has run since the latest barrier was sent, so that barrier covers all complete replies.
     is_last_valid: bool,
     /// The tickets that have come back, each with the tenure whose replies may leave.
     returned: VecDeque<(u64, Tenure)>,
+    /// The sends that wait for a majority, in the order of their tickets.
+    waiting: VecDeque<Uncommitted>,
+}
+
+struct Uncommitted {
+    ticket: u64,
+    tenure: Tenure,
+    transmit: Transmit,
 }
 
 impl Tickets {
     /// Call this before commands run again.
     #[inline]
-    pub(crate) fn expire(&mut self) {
+    pub(in crate::core) fn expire(&mut self) {
         self.is_last_valid = false;
     }
 
@@ -50,14 +63,59 @@ impl Tickets {
     }
 
     #[inline]
-    pub(crate) fn next_returned(&mut self) -> Option<(u64, Tenure)> {
-        self.returned.pop_front()
+    pub(crate) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// The next send that the oldest returned ticket lets leave. Closes the connections whose send belongs to another tenure.
+    /// `None`: no further send waits for that ticket, which is then forgotten.
+    pub(in crate::core) fn next_committed(&mut self, connections: &mut Connections) -> Option<Transmit> {
+        let &(ticket, current) = self.returned.front()?;
+        while let Some(Uncommitted { tenure, transmit, .. }) = self.waiting.pop_front_if(|first| first.ticket <= ticket) {
+            let socket = transmit.socket;
+            match connections.get(socket.index).filter(|connection| connection.generation == socket.generation) {
+                Some(_) if tenure == current => return Some(transmit),
+                Some(_) => connections.close(socket.index, false),
+                None => {}
+            }
+        }
+        self.returned.pop_front();
+        None
     }
 }
 
 impl Journal {
+    /// The tenure in which a majority has to confirm a connection's complete replies. `None`: the replies need no majority.
+    #[inline]
+    pub(in crate::core) fn owed_tenure(
+        &mut self,
+        view: &CoreView,
+        store: &mut Store,
+        obligations: &Obligations,
+    ) -> Option<Tenure> {
+        obligations.tenure().filter(|tenure| !self.is_under_lease(view, store, obligations, *tenure))
+    }
+
+    /// Keeps a send until [`Tickets::next_committed`] returns it.
+    pub(in crate::core) fn await_majority(&mut self, view: &CoreView, store: &mut Store, tenure: Tenure, transmit: Transmit) {
+        let ticket = self.ticket(view, store);
+        self.tickets.waiting.push_back(Uncommitted { ticket, tenure, transmit });
+    }
+
+    /// Call this before a post. If the post carries writes and replies are ready, the barrier for those replies joins the post,
+    /// which saves a round trip to the other nodes.
+    #[inline]
+    pub(crate) fn send_barrier_with_writes(&mut self, view: &CoreView, store: &mut Store, connections: &Connections) {
+        if !matches!(view.conditions().service, Service::Async | Service::Slotless)
+            && connections.io.has(Io::Flush)
+            && self.need(store, false) == PlaceNeed::Writes
+        {
+            self.ticket(view, store);
+        }
+    }
+
     /// The ticket for all replies that are complete now.
-    pub(crate) fn ticket(&mut self, view: &CoreView, store: &mut Store) -> u64 {
+    fn ticket(&mut self, view: &CoreView, store: &mut Store) -> u64 {
         if !self.tickets.is_last_valid {
             let barrier = self.new_barrier(view);
             self.tell_peers(view, store, ToPeers::Barrier(barrier));
@@ -65,15 +123,10 @@ impl Journal {
         self.tickets.issued
     }
 
-    /// Whether a connection's complete replies may leave without a barrier. The keys are looked at first: they are let go when a tenure ends.
+    /// Whether a connection's complete replies may leave without a barrier. The keys are checked before the lease, because the
+    /// end of a tenure clears the uncommitted keys.
     #[inline]
-    pub(crate) fn is_under_lease(
-        &mut self,
-        view: &CoreView,
-        store: &mut Store,
-        obligations: &Obligations,
-        tenure: Tenure,
-    ) -> bool {
+    fn is_under_lease(&mut self, view: &CoreView, store: &mut Store, obligations: &Obligations, tenure: Tenure) -> bool {
         let node = view.node();
         view.config().reads_under_lease() && {
             self.seal(view, store);
@@ -111,8 +164,8 @@ fn buckets_of(effects: &Effects, has_links: bool) -> Option<Vec<KeyBucket>> {
 }
 
 impl Connections {
-    /// Notes that a client's next reply shows data: these `keys` or, with `None`, any. False: the client is closed, as it takes this replica
-    /// for the primary.
+    /// Notes that a client's next reply shows data: these `keys` or, with `None`, any key. False: the client is closed, because
+    /// it mistakes this replica for the primary.
     pub(crate) fn admit_to_data(&mut self, view: &CoreView, index: ConnectionId, keys: Option<&[KeyBucket]>) -> bool {
         let obligations = &mut self[index].link.obligations;
         if let Service::Open(tenure) = view.conditions().service {
@@ -138,7 +191,8 @@ impl Connections {
         }
     }
 
-    /// Closes the clients that await replies of a tenure. Refresh the conditions first, so that no further command joins it.
+    /// Closes the clients that await replies of a tenure. Refresh the conditions first, so that no further command joins the
+    /// tenure.
     pub(crate) fn end_tenure(&mut self, tenure: Tenure) {
         for index in self.clients_with(|connection| connection.link.obligations.tenure().is_some_and(|owed| owed <= tenure)) {
             self.close(index, false);

@@ -1,7 +1,9 @@
-//! What the cores of a node with `tiering-dir` share: the [tier](kvshard::tier), its [`mod@file`], and the state of their sweeps.
+//! The state that the cores of a node with `tiering-dir` share: the [tier](kvshard::tier), its [`mod@file`], and the state of
+//! their sweeps. Each core has its own [`transfers`].
 
 pub(crate) mod audit;
 pub(crate) mod file;
+pub(crate) mod transfers;
 
 use crate::observe::{log, memory};
 use audit::{Audit, Usage};
@@ -15,12 +17,12 @@ use std::sync::atomic::AtomicU64;
 /// Segments that wait for the disk may take this part of `maxmemory`, within these bounds.
 const BUFFER_PART: u64 = 32;
 const BUFFER_BYTES: std::ops::RangeInclusive<u64> = 512 << 10..=32 << 20;
-/// One command may need this part of `maxmemory` in stored values, and at least so many bytes.
+/// One command may need this part of `maxmemory` in stored values, and at least this many bytes.
 const COMMAND_PART: u64 = 8;
 const COMMAND_BYTES_MIN: u64 = 32 << 20;
 /// While the tier cannot take changed values back, they may exceed `maxmemory` by this part. Consumers can then still drain a queue.
 const EXCESS_PART: u64 = 16;
-/// Work that has begun, and a primary's stream, may go further: by this part, and at least so many bytes.
+/// Work that has begun, and a primary's stream, may go further: by this part, and at least this many bytes.
 const OVERDRAFT_PART: u64 = 8;
 const OVERDRAFT_BYTES_MIN: u64 = 4 << 20;
 
@@ -65,7 +67,8 @@ impl Tiering {
         is_beyond(config, overdraft_bytes(config)) && (self.tier.room() == Room::None || self.tier.is_failing())
     }
 
-    /// Whether the changes of stored values that a replica has taken already must wait. These hold locks, so they may go further.
+    /// Whether the changes of stored values that a replica has taken already must wait. These changes hold locks, so they may go
+    /// further.
     pub(crate) fn stalls_changes(&self, config: &Config) -> bool {
         !self.tier.takes_changes() && is_beyond(config, overdraft_bytes(config) * 3 / 2)
     }
@@ -97,7 +100,7 @@ pub(crate) fn limits(config: &Config, must_keep_all: bool) -> Limits {
     }
 }
 
-/// Whether so many bytes of changed values may stay in memory.
+/// Whether `bytes` more bytes of changed values may stay in memory.
 pub(crate) fn has_memory_for(config: &Config, bytes: u64) -> bool {
     memory::counted() + bytes <= config.maxmemory + config.maxmemory / EXCESS_PART
 }

@@ -45,7 +45,7 @@ impl Engine {
     }
 
     /// Handles bytes received on a connection.
-    pub(crate) fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
+    pub(super) fn receive(&mut self, index: ConnectionId, bytes: &[u8]) {
         self.balancer.gather(&self.host.core.view, &mut self.host.core.connections, index);
         self.hold_back(index);
         let connection = &mut self.host.core.connections[index];
@@ -107,7 +107,7 @@ impl Engine {
     }
 
     /// Processes a connection's buffered input.
-    pub(crate) fn continue_input(&mut self, index: ConnectionId) {
+    pub(super) fn continue_input(&mut self, index: ConnectionId) {
         self.hold_back(index);
         let Some(connection) = self.host.core.connections.get(index) else { return };
         if connection.stall != Stall::None {
@@ -156,8 +156,8 @@ impl Engine {
         }
     }
 
-    /// Runs the commands in a buffer that was made for a long argument, and that they may keep. Returns how much of `query` is
-    /// consumed.
+    /// Runs the commands in a buffer that was made for a long argument. The commands may keep that buffer instead of copying from
+    /// it. Returns how many bytes of `query` are consumed.
     fn consume_long(&mut self, index: ConnectionId, query: &mut Vec<u8>) -> usize {
         let buffer = kvshard::value::shareable(std::mem::take(query));
         let used = self.consume(index, &buffer, Some(&buffer));
@@ -166,8 +166,9 @@ impl Engine {
         0
     }
 
-    /// Handles end of input. Commands received before it are still run and answered, unless the client is blocked or paused.
-    pub(crate) fn end_input(&mut self, index: ConnectionId) {
+    /// Handles the end of a connection's input. The commands received so far still run and are answered, unless the client is
+    /// blocked or paused.
+    pub(super) fn end_input(&mut self, index: ConnectionId) {
         let connection = &mut self.host.core.connections[index];
         connection.link.input.end();
         match connection.stall {
@@ -239,8 +240,8 @@ impl Engine {
         used
     }
 
-    /// Starts the parsed commands until the connection stalls, or its tail ends. Returns how many it has started; `None`: the
-    /// connection is closing or gone.
+    /// Starts the parsed commands until the connection stalls, or its tail ends. Returns the number of started commands; `None`:
+    /// the connection is closing or gone.
     #[inline(always)]
     fn start_parsed(
         &mut self,
@@ -252,7 +253,7 @@ impl Engine {
     ) -> Option<usize> {
         let mut started = 0;
         let mut is_open = true;
-        // The connection's user, and the first of the commands that count for it.
+        // The connection's user, and the index of the first command that counts for that user.
         let mut user = self.host.core.connections[index].client.session.user;
         let mut own_from = 0;
         while let Some(&parsed) = pipeline.commands.get(started) {
@@ -322,7 +323,7 @@ impl Engine {
         }
     }
 
-    /// As [`Engine::command`], in a cluster: it may be for another node, or follow ASKING.
+    /// As [`Engine::command`], in a cluster: the command may belong to another node, or follow ASKING.
     fn command_in_cluster(
         &mut self,
         index: ConnectionId,
@@ -377,7 +378,7 @@ impl Engine {
         true
     }
 
-    /// Admits and starts one command. False: it was not started and must be retried later.
+    /// Admits and starts one command. False: the command was not started, and must be retried later.
     #[inline]
     fn command(
         &mut self,
@@ -429,14 +430,15 @@ impl Engine {
             }
         }
         let started = self.start(index, command, args, key, uses);
-        // Monitors see EXEC after the commands that it runs.
+        // Monitors see EXEC after the commands of its transaction.
         if started && self.host.core.view.conditions().monitored && !command.flags().has(Flags::RUNS_QUEUE) {
             publish::feed_monitors(&mut self.host.core, &mut self.host.mesh, index, command, args);
         }
         started
     }
 
-    /// Does what the gate decides, unless the command may run as it is. Then returns whether the command is done, as [`Engine::command`] does.
+    /// Carries out the gate's verdict. `None`: the command may run. Otherwise returns whether the command is done, as
+    /// [`Engine::command`] does.
     #[cold]
     fn stop_at_gate(
         &mut self,
@@ -548,7 +550,7 @@ impl Engine {
             _ => false,
         };
         if !needs_memory {
-            // Messages must not outrun the eviction that makes room for them. They are never refused.
+            // Messages must not outrun the eviction that makes room for them. A message is never refused.
             let may_borrow = verdict == Verdict::Run && command.flags().has(Flags::MAY_REPLICATE) && kvheap::budget::lent() > 0;
             let waits = may_borrow && self.host.evict(Evictor::free_memory_or_wait).is_none();
             return if waits { Verdict::Soon } else { verdict };

@@ -1,4 +1,4 @@
-//! Messages from other cores and from other threads: which room gets each.
+//! Hands each message from another core or another thread to the room that handles it.
 
 use crate::core::command::Needs;
 use crate::core::connection::GroupKind;
@@ -22,6 +22,8 @@ use crate::exchange::peers::ToPeers;
 use crate::observe::memory;
 use kvcluster::slot_map::NOT_YET;
 use kvshard::{Args, ShardId};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 impl Engine {
     /// Takes the messages that have arrived, for [`Engine::read_mail`]. Returns their end; `None`: there is nothing to do.
@@ -36,8 +38,8 @@ impl Engine {
         self.host.mesh.has_handled(end)
     }
 
-    /// Handles the messages at the head of the mailbox that [take little time](Message::is_light). Whoever waits for them gets the
-    /// answer with the end of this slice.
+    /// Handles the messages at the head of the mailbox that [take little time](Message::is_light). Their senders then get the
+    /// answers at the end of this slice.
     pub(crate) fn read_light_mail(&mut self) {
         if let Some(end) = self.collect_mail() {
             self.host.begin_slice();
@@ -160,9 +162,9 @@ impl Engine {
         others.for_each(|core| self.host.mesh.request(core, MeshRequest::GateClosed(pause)));
     }
 
-    /// Gives the open groups their place in the order. They leave with the next post.
+    /// Closes the groups that are due. They leave with the next post, which gives them their place in the order.
     #[inline]
-    pub(crate) fn close_groups(&mut self) {
+    pub(super) fn close_groups(&mut self) {
         for kind in GroupKind::ALL {
             if self.groups.is_due(&self.host.mesh, &self.txns, kind) {
                 self.groups.close(&self.host.core.view, &self.host.core.connections, &mut self.host.mesh, &mut self.txns, kind);
@@ -170,30 +172,13 @@ impl Engine {
         }
     }
 
-    /// Posts the requests so far if they are expected to take a slice, amid a client's input.
-    #[inline]
-    pub(super) fn post_if_worthwhile(&mut self) {
-        if self.host.slice.is_filled_by(self.host.slice.command.of(self.host.mesh.unposted_commands())) {
-            self.post_amid_input();
-        }
-    }
-
-    /// Posts the requests so far, and wakes the cores that are worth it.
-    #[inline(never)]
-    pub(super) fn post_amid_input(&mut self) {
-        self.host.post_requests();
-        while let Some(core) = self.balancer.next_to_wake(&self.host.core.view.time, &mut self.host.mesh, &self.host.slice, true)
-        {
-            self.host.mesh.wake_of(core).into_iter().for_each(|wake| wake.wake_from_outside());
-        }
-    }
-
-    /// Whether nothing that this core has begun is still under way between the cores.
-    pub(crate) fn has_finished_work(&self) -> bool {
+    /// Whether all work that this core has begun on other cores has ended.
+    pub(super) fn has_finished_work(&self) -> bool {
         !self.host.mesh.awaits_answers() && !self.host.has_outgoing() && !self.txns.has_granted() && !self.has_left_work()
     }
 
-    /// Handles the messages in the inbox. True if they may have left work that the rest of this turn does not do.
+    /// Handles the messages from the coordinator and the peers thread. True if these may have left work that the rest of this
+    /// turn does not do.
     pub(crate) fn read_inbox(&mut self) -> bool {
         let mut any = false;
         while let Some(message) = self.host.core.requests.next_message() {
@@ -274,7 +259,7 @@ impl Engine {
         }
     }
 
-    /// Runs the steps of a load, as far as they can run and this turn's budget lasts. True if any has run.
+    /// Runs the steps of a load until one has to wait or this turn's budget is spent. True if any step has run.
     fn continue_loading(&mut self) -> bool {
         let mut any = false;
         let mut spent_bytes = 0;
@@ -296,6 +281,19 @@ impl Engine {
         any
     }
 
+    /// The content of the latest [`ToCore::ReadLinks`], if the reactor has not taken it yet.
+    #[inline]
+    pub(crate) fn take_links_request(&mut self) -> Option<Option<Arc<OwnedFd>>> {
+        self.host.core.requests.links_to_read.take()
+    }
+
+    /// Reads the links that are [lent](crate::peers::lending) to this core. Applies the primary's stream at once, because the
+    /// next client may have written on the primary.
+    pub(crate) fn read_links(&mut self) {
+        self.host.core.view.node().replication.mailbox().read_links();
+        self.follow_primary();
+    }
+
     /// On a replica, lets the stream go ahead of the rest of a turn's clients; in an embedded Sentinel, the data node's changes
     /// of users and configuration.
     #[inline]
@@ -307,8 +305,8 @@ impl Engine {
         }
     }
 
-    /// Applies as much of the primary's stream as can begin, for up to the length of a turn. True if it made progress, and
-    /// has more to apply.
+    /// Applies as much of the primary's stream as can begin, for up to the length of a turn. True if some of the stream was
+    /// applied, and more is left.
     #[inline]
     pub(crate) fn apply_stream(&mut self) -> bool {
         if !self.apply_stretch() {

@@ -1,19 +1,23 @@
-//! Connects the rooms of one core. The reactor feeds the engine bytes, completions and time, and performs the work that it queues:
-//! output to send, connections to close, cores to wake.
+//! Connects the rooms of one core. The reactor feeds the engine bytes, completions and time, and polls it for the kernel's work:
+//! output to send, connections to close, cores to wake. The engine's fields are private.
 //!
 //! A client's command takes this way: [`input`] parses and admits it, the [router](super::route) decides where it runs, and
-//! [`start`] sends it there. After each command, message and step of a turn, [`Engine::settle`] hands the rooms what they have left
-//! to each other.
+//! [`start`] sends it there. After each command, message and step of a turn, [`Engine::settle`] delivers the work that one room
+//! has left for another.
 
 mod exec;
 mod input;
 mod mail;
 pub(crate) mod pipeline;
+pub(crate) mod post;
 mod probe;
 mod runs;
+pub(crate) mod shutdown;
+pub(crate) mod sockets;
 mod start;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod turn;
 #[cfg(test)]
 mod under_way;
@@ -22,7 +26,7 @@ use super::layout::Switcher;
 use super::links::Announcements;
 use crate::core::Core;
 use crate::core::connection::GroupKind;
-use crate::dispatch::clients;
+use crate::core::tiering::transfers::Transfers;
 use crate::dispatch::clients::balance::Balancer;
 use crate::dispatch::clients::blocked::{self, BlockedClients};
 use crate::dispatch::clients::limits::LimitChecks;
@@ -39,15 +43,14 @@ use crate::dispatch::replay::loading::Loader;
 use crate::dispatch::script::ScriptRunner;
 use crate::dispatch::txn::task::{Body, Group, NodeTask};
 use crate::dispatch::txn::{Transactions, Wake};
-use crate::exchange::ConnectionId;
 use crate::exchange::uncommitted::KeyBucket;
 use crate::observe::clock::SteadyMs;
 use pipeline::Pipeline;
-use std::os::fd::OwnedFd;
+use tls::Secured;
 
 pub(crate) struct Engine {
-    pub host: Host,
-    pub balancer: Balancer,
+    host: Host,
+    balancer: Balancer,
     blocked: BlockedClients,
     limits: LimitChecks,
     gatherings: Gatherings,
@@ -62,20 +65,23 @@ pub(crate) struct Engine {
     switcher: Switcher,
     announcements: Announcements,
     pipeline: Pipeline,
+    secured: Secured,
+    transfers: Transfers,
     /// The command that is being started is the last that its connection has sent so far.
     is_last_input: bool,
     /// The keys of the read that is being admitted.
     read_keys: Vec<KeyBucket>,
-    /// Replies of node commands are written here before they go to their connection, and dropped replies are.
+    /// A buffer for the replies of node commands on their way to the connection, and for replies that are dropped.
     reply: Vec<u8>,
-    /// When the warning about an HTTP client was last logged, and when the files of TLS were last looked at.
+    /// When the warning about an HTTP client was last logged.
     http_warned_ms: SteadyMs,
+    /// When the TLS files were last checked for changes.
     certificates_seen_ms: SteadyMs,
+    last_cron_ms: SteadyMs,
 }
 
 impl Engine {
     pub(crate) fn new(core: Core, mesh: Mesh) -> Self {
-        let (saves, loader, applier, cluster, pipeline, reply, http_warned_ms, certificates_seen_ms) = Default::default();
         let scripts = ScriptRunner::new(core.view.config());
         let host = Host::new(core, mesh);
         Engine {
@@ -88,22 +94,32 @@ impl Engine {
             txns: Transactions::default(),
             pauses: Pauses::default(),
             groups: Groups::default(),
-            saves,
-            loader,
-            applier,
-            cluster,
+            saves: Saves::default(),
+            loader: Loader::default(),
+            applier: Applier::default(),
+            cluster: MovingSlots::default(),
             switcher: Switcher::default(),
             is_last_input: false,
             read_keys: Vec::new(),
             announcements: Announcements::default(),
-            pipeline,
-            reply,
-            http_warned_ms,
-            certificates_seen_ms,
+            pipeline: Pipeline::default(),
+            secured: Secured::default(),
+            transfers: Transfers::default(),
+            reply: Vec::new(),
+            http_warned_ms: SteadyMs::default(),
+            certificates_seen_ms: SteadyMs::default(),
+            last_cron_ms: SteadyMs::default(),
         }
     }
 
-    /// Does the work that the rooms have left to each other, and all that follows from it.
+    /// The part of the engine that other threads may use while this core sleeps. The reactor lends the host to them, and drives
+    /// the log through the host's methods, because a thief writes the sleeper's log too.
+    #[inline]
+    pub(crate) fn host(&mut self) -> &mut Host {
+        &mut self.host
+    }
+
+    /// Does the work that the rooms have left for each other, until none is left.
     #[inline]
     fn settle(&mut self) {
         if self.has_left_work() {
@@ -179,14 +195,5 @@ impl Engine {
                 &reply,
             ),
         }
-    }
-
-    /// Forgets a connection whose socket is gone or about to go. `socket`: it goes to the peers executor with the connection.
-    pub(crate) fn end_connection(&mut self, index: ConnectionId, socket: Option<OwnedFd>) {
-        match socket {
-            Some(socket) => clients::hand_to_peers(&mut self.host.core, &mut self.host.mesh, &mut self.blocked, index, socket),
-            None => clients::connection_ended(&mut self.host.core, &mut self.host.mesh, &mut self.blocked, index),
-        }
-        self.settle();
     }
 }

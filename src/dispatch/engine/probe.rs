@@ -1,4 +1,4 @@
-//! What would become of a GET and a SET on this core's shard, for the probes and the status page.
+//! Predicts the outcome of a GET and a SET on this core's shard, for the probes and the status page.
 //!
 //! The two commands pass the checks of a client's command in the same order (slot, gate, busy script, memory), but are not run. They
 //! change no counter and evict no key.
@@ -16,7 +16,7 @@ use kvshard::{Error, Flags};
 
 impl Engine {
     #[cold]
-    pub(crate) fn admission(&mut self) -> Admission {
+    pub(super) fn admission(&mut self) -> Admission {
         self.host.core.refresh_conditions();
         evict::publish_candidate(&self.host.core.view, &self.host.core.store);
         let outcome = |words: &[&[u8]]| self.outcome(words).unwrap_or_else(|error| Outcome::Refused(error.text().into_owned()));

@@ -2,8 +2,10 @@
 
 use crate::core::client_budget;
 use crate::core::connection::GroupKind;
+use crate::core::io_queue::Io;
 use crate::core::stalled::WaitsFor;
-use crate::dispatch::clients::limits;
+use crate::core::tiering::file::{DirectIo, TierFile};
+use crate::dispatch::clients::{balance, limits};
 use crate::dispatch::control::{self, saves, shutdown};
 use crate::dispatch::host::Host;
 use crate::dispatch::outlook::Outlook;
@@ -11,10 +13,35 @@ use crate::dispatch::publish;
 use crate::dispatch::route;
 use crate::dispatch::upkeep::evict;
 use crate::dispatch::{Engine, cluster};
+use crate::observe::clock::SteadyMs;
+use crate::observe::watchdog::{self, Importance, Watch};
+use crate::wait;
 use kvshard::ShardId;
+use std::sync::Arc;
 use std::time::Duration;
 
+/// A parked core checks at this interval whether the switch of the layout is over, and takes a turn after so many checks.
+const PARKED_CHECK: Duration = Duration::from_micros(100);
+const PARKED_CHECKS: usize = 16;
+
 impl Engine {
+    /// Has the watchdog watch this core's loop, until the result is dropped.
+    pub(crate) fn begin_watch(&self) -> Watch {
+        watchdog::watch_loop(Importance::Vital, &self.host.core.view.own_state().heartbeat)
+    }
+
+    /// The time at which the core last read the clock.
+    #[inline]
+    pub(crate) fn steady(&self) -> SteadyMs {
+        self.host.core.view.steady()
+    }
+
+    /// Reads the clock again. Call this after the thread may have waited.
+    #[inline]
+    pub(crate) fn refresh_time(&mut self) {
+        self.host.core.view.time.refresh();
+    }
+
     /// Does all work that is not triggered by input or messages; called once a turn. True if there is more to do at once.
     pub(crate) fn turn(&mut self) -> bool {
         let host = &mut self.host;
@@ -67,18 +94,36 @@ impl Engine {
         busy
     }
 
-    /// At shutdown, when there are no more turns: lets the work go on whose reads from the tier have ended.
-    pub(crate) fn resume_fetched(&mut self) {
-        if self.host.queue.collect_fetched() {
-            self.host.grant_locks();
+    /// Moves the connections that are ready for another core, and posts the messages that sending and closing have caused.
+    #[inline]
+    pub(crate) fn end_turn(&mut self) {
+        let Host { core, mesh, .. } = &mut self.host;
+        if core.connections.io.has(Io::Move) {
+            balance::move_connections(&core.view, &mut core.connections, mesh);
         }
-        self.txns.wake_fetched();
-        self.settle();
+        if self.host.has_outgoing() {
+            self.host.post_all();
+        }
+        self.note_posted();
     }
 
-    /// Lets commands that link keys go on, if they wait for this core. Call this after posting.
+    /// See [`Transfers::begin`](crate::core::tiering::transfers::Transfers::begin).
     #[inline]
-    pub(crate) fn note_posted(&mut self) {
+    pub(crate) fn begin_transfers(&mut self, begin: impl FnMut(&Arc<TierFile>, DirectIo, u32)) {
+        let core = &mut self.host.core;
+        self.transfers.begin(&core.view, &mut core.store, &mut core.requests, begin);
+    }
+
+    /// Takes the result of a piece of a transfer. The next turn resumes the work that has waited for it.
+    pub(crate) fn complete_transfer(&mut self, id: u32, result: std::io::Result<usize>, buffer: Vec<u8>) {
+        let core = &mut self.host.core;
+        self.transfers.complete(&core.view, &mut core.store, id, result, buffer);
+        core.requests.is_turn_due = true;
+    }
+
+    /// Resumes the commands that link keys, if they wait for this core. Call this after posting.
+    #[inline]
+    fn note_posted(&mut self) {
         let has_groups = || GroupKind::ALL.into_iter().any(|kind| self.groups.is_due(&self.host.mesh, &self.txns, kind));
         if self.announcements.has_unposted() && !self.host.mesh.has_outgoing() && !has_groups() {
             self.announcements.note_posted(&self.host.core.view);
@@ -106,7 +151,7 @@ impl Engine {
         has_granted
     }
 
-    /// Ends the stalls whose wait is over, among those for which `is_meant` holds.
+    /// Ends the stalls whose wait is over. Looks only at the kinds of wait for which `is_meant` returns true.
     #[inline]
     pub(super) fn resume_stalled(&mut self, is_meant: impl Fn(WaitsFor) -> bool) {
         let Host { core, mesh, .. } = &mut self.host;
@@ -127,7 +172,9 @@ impl Engine {
             return false;
         }
         for _ in 0..self.host.core.connections.stalled.resumed() {
-            self.host.core.connections.stalled.next_resumed().into_iter().for_each(|index| self.continue_input(index));
+            if let Some(index) = self.host.core.connections.stalled.next_resumed() {
+                self.continue_input(index);
+            }
             if self.host.is_slice_over() {
                 break;
             }
@@ -155,11 +202,14 @@ impl Engine {
             limits: _,
             announcements: _,
             pipeline: _,
+            secured: _,
+            transfers: _,
             is_last_input: _,
             read_keys: _,
             reply: _,
             http_warned_ms: _,
             certificates_seen_ms: _,
+            last_cron_ms: _,
         } = self;
         let view = &host.core.view;
         Outlook::due_in(Duration::from_millis(1000 / u64::from(view.config().hz.max(1))))
@@ -182,8 +232,29 @@ impl Engine {
         self.txns.has_granted() || self.host.core.connections.stalled.has_resumed() || self.host.mesh.has_received()
     }
 
-    /// Records a sleep that has just ended.
-    pub(crate) fn note_sleep(&mut self, nanos: u64) {
+    /// Tells the other cores that this core goes to sleep, and returns the time in nanoseconds. `None`: work is due, so the core
+    /// must stay awake.
+    #[inline]
+    pub(crate) fn begin_sleep(&self, outlook: Outlook) -> Option<u64> {
+        let host = &self.host;
+        if outlook.sleep().is_zero() || !host.mesh.sleep() || !host.log.may_sleep(&host.core.view) {
+            host.mesh.awake();
+            return None;
+        }
+        Some(host.core.view.time.nanos())
+    }
+
+    /// Whether clients wait for this core's log, for a place of the order, or for a majority.
+    #[inline]
+    pub(crate) fn awaits_commit(&self) -> bool {
+        let journal = &self.host.core.journal;
+        journal.log.has_windows() || !self.host.log.is_at_rest() || journal.tickets.has_waiting()
+    }
+
+    /// Tells the other cores that this core is awake again, and counts the sleep.
+    pub(crate) fn end_sleep(&mut self, began_nanos: u64) {
+        self.host.mesh.awake();
+        let nanos = self.host.core.view.time.nanos() - began_nanos;
         self.switcher.note_sleep(nanos);
         // A core that waits for the other threads has no time for more clients.
         let awaits_commit = !self.host.log.is_at_rest() && !self.host.core.view.config().syncs_always();
@@ -201,13 +272,41 @@ impl Engine {
         self.host.core.view.conditions().is_draining && self.outlook().is_at_rest()
     }
 
+    /// Whether this core switches the layout. The other cores [park](Engine::park) meanwhile.
+    pub(crate) fn leads_switch(&self) -> bool {
+        self.host.core.view.id() == ShardId::FIRST
+    }
+
+    /// Waits a short while for the switch, or for mail. `offer` must lend the host to the first core while it calls the wait.
+    pub(crate) fn park(&mut self, offer: impl FnOnce(&mut Host, &dyn Fn())) {
+        let node = self.host.core.view.node().clone();
+        let has_mail = self.host.mesh.watch_mailbox();
+        offer(&mut self.host, &|| {
+            for _ in (0..PARKED_CHECKS).take_while(|_| node.layout.is_draining() && !has_mail()) {
+                wait::sleep(PARKED_CHECK);
+            }
+        });
+        self.host.core.requests.is_turn_due = true;
+    }
+
     /// Merges or splits the shards. Call this on the first core, with the hosts of the others, when all [are drained](Engine::is_drained).
     pub(crate) fn switch_layout(&mut self, others: Vec<&mut Host>) {
         self.switcher.try_switch(&mut [&mut self.host].into_iter().chain(others).collect::<Vec<_>>());
     }
 
-    /// Periodic work, `hz` times a second: expiry, limits, published statistics.
-    pub(crate) fn cron(&mut self) {
+    /// Runs the periodic work, `hz` times a second. True if it was due.
+    #[inline]
+    pub(crate) fn cron_if_due(&mut self) -> bool {
+        let is_due = self.steady() - self.last_cron_ms >= 1000 / i64::from(self.host.core.view.config().hz.max(1));
+        if is_due {
+            self.last_cron_ms = self.steady();
+            self.cron();
+        }
+        is_due
+    }
+
+    /// The periodic work: expiry, limits, published statistics.
+    pub(super) fn cron(&mut self) {
         if self.host.core.requests.is_cron_paused {
             return;
         }

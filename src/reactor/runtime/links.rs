@@ -6,13 +6,14 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 
 impl<K: Kernel> Runtime<K> {
-    /// Answers the peers thread's request, if there is one. A core that cannot watch the links does not, so none is lent.
+    /// Answers the peers thread's request to read the links, if there is one. A core that cannot watch the links gives no answer,
+    /// so the peers thread lends it none.
     #[inline]
     pub(super) fn take_links(&mut self) {
-        if let Some(readiness) = self.engine.host.core.requests.links_to_read.take()
+        if let Some(readiness) = self.engine.take_links_request()
             && readiness.is_none_or(|readiness| self.watch_links(readiness))
         {
-            self.read_links();
+            self.engine.read_links();
         }
     }
 
@@ -28,12 +29,6 @@ impl<K: Kernel> Runtime<K> {
         if let Some(readiness) = self.links.take_if(|_| !completion.more).filter(|_| completion.result.is_ok()) {
             self.watch_links(readiness);
         }
-        self.read_links();
-    }
-
-    /// The primary's stream is applied at once, as the next client may have written there.
-    fn read_links(&mut self) {
-        self.engine.host.core.view.node().replication.mailbox().read_links();
-        self.engine.follow_primary();
+        self.engine.read_links();
     }
 }
