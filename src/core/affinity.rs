@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 const BOUND_MS: i64 = 30_000;
 
-/// What ties a connection to its core.
+/// The reason that ties a connection to its core.
 #[derive(Clone, Copy)]
 pub(crate) enum Affinity {
     Subscription,
@@ -54,7 +54,8 @@ impl Connections {
         view.hasher().is_merged() && self[index].link.placement.is_bound(view.steady())
     }
 
-    /// Sends a connection to a core that has fewer of its kind. True: it is to run its command there.
+    /// Sends a connection to a core that has fewer connections of its kind. True: the connection moves, and runs its command on
+    /// that core.
     pub(crate) fn moves_before(&mut self, view: &CoreView, affinity: Affinity, index: ConnectionId) -> bool {
         let cores = &view.node().per_core;
         let connection = &mut self[index];

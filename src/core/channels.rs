@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-/// Channels are divided among so many locks.
+/// The number of locks among which the channels are divided.
 const STRIPES: usize = 32;
 /// The beginnings of the channels of keyspace events.
 const EVENT_PREFIXES: [&[u8]; 2] = [b"__key", b"__subkey"];

@@ -48,14 +48,14 @@ pub(crate) struct Client {
     #[expect(clippy::box_collection, reason = "few clients ever have any")]
     pub(super) held_messages: Option<Box<Vec<u8>>>,
     pub blocked: Option<Box<Blocked>>,
-    /// CLIENT TRACKING. `None`: it is off.
+    /// The options of CLIENT TRACKING. `None`: tracking is off.
     pub tracking: Option<Box<Tracking>>,
     /// Other clients redirect their invalidation messages to this one (REDIRECT).
     pub hears_for_others: bool,
     pub last_command: Option<&'static Registered>,
     /// The audit line of its last command, if another thread is to answer that.
     pub awaited_audit: Option<Box<Record>>,
-    /// The commands that it has begun or queued.
+    /// The number of commands that the client has begun or queued.
     pub command_count: u64,
     /// Replica details that the client has announced with REPLCONF. `None`: it has announced none.
     pub(super) about: Option<Box<About>>,
@@ -84,9 +84,9 @@ impl Special {
     pub(crate) const CACHING: u16 = 256;
     /// The client has fieldsets, to which its commands may have to be bound.
     pub(crate) const FIELDSETS: u16 = 512;
-    /// The connection came beyond `maxclients`, and has yet to show that it is another node's.
+    /// The connection came beyond `maxclients`, and has yet to show that it comes from another node.
     pub(crate) const SURPLUS: u16 = 1024;
-    /// Another node of the cluster searches through it. It does not count against `maxclients`.
+    /// Another node of the cluster searches through this connection, which does not count against `maxclients`.
     pub(crate) const PEER: u16 = 2048;
 
     pub(crate) fn has(self, bit: u16) -> bool {
@@ -143,12 +143,12 @@ pub(crate) struct Blocked {
     pub on_timeout: Option<TimeoutReply>,
     /// Several cores may answer the client: the one that sets this first does.
     pub claimed: Arc<AtomicBool>,
-    /// The reply's place among awaited ones, if the command was sent to another core.
+    /// The reply's sequence number among the awaited replies, if the command was sent to another core.
     pub place: Option<ReplySeq>,
     /// The shards on which the client is registered as a waiter.
     pub shards: Vec<ShardId>,
     pub command: &'static Registered,
-    /// The client as the shards know it. `None`: it waits for other nodes.
+    /// The shards' record of the blocked client. `None`: the client waits for other nodes.
     pub waiter: Option<Arc<Waiter>>,
     /// Lists the keys that the waiter needs together, so that a command which fills one is routed with the others.
     pub links: Vec<Link>,
@@ -159,7 +159,7 @@ pub(crate) struct Blocked {
 }
 
 impl Blocked {
-    /// Takes the right to answer the client; false if someone else has it.
+    /// Takes the right to answer the client; false if that right is already taken.
     pub(crate) fn claim(&self) -> bool {
         !self.claimed.swap(true, Ordering::AcqRel)
     }
@@ -217,8 +217,8 @@ impl Client {
         command.is_allowed(&self.user, args, queued.unwrap_or(self.session.db))
     }
 
-    /// Why the client may no longer run the command in which it waits for keys, with its waiter. `None`: it may, or is in none.
-    /// Redis 7.0 does not check its own blocking commands again.
+    /// The reason why a blocked client may no longer run its command, and the client's waiter. `None`: the client may still run
+    /// the command, or does not wait for keys. Redis 7.0 does not check its own blocking commands again.
     pub(crate) fn denied_wait(&self, config: &Config) -> Option<(Denied, &Arc<Waiter>)> {
         let is_checked =
             |spec: &Spec| config.has(Change::BlockedRunsAgain) || Version::parse(spec.since.as_bytes()) > Some(Version::BASE);
@@ -227,8 +227,8 @@ impl Client {
         Some((blocked.command.is_allowed(&self.user, waiter.args.args(), waiter.db as u32).err()?, waiter))
     }
 
-    /// If the blocked client has lost its permission, keeps the shards from serving it. They report a filled key to the client's
-    /// core instead, which checks the permission again.
+    /// If the blocked client has lost its permission, keeps the shards from serving it. The shards report a filled key to the
+    /// client's core instead, which checks the permission again.
     pub(crate) fn guard_wait(&self, config: &Config) {
         if let Some((_, waiter)) = self.denied_wait(config) {
             waiter.remote.store(true, Ordering::Relaxed);

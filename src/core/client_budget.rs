@@ -1,4 +1,4 @@
-//! What happens to clients at their account's [budget].
+//! The rules for clients when their account has reached its [budget].
 //!
 //! Waiting comes first: a client that does not take its replies gets no further ones, and long requests are received a few at a
 //! time. A client is closed where waiting cannot bound its memory. One request or reply of the node may exceed the budget while it
@@ -26,7 +26,8 @@ const UNREAD_BYTES: usize = 256 << 10;
 /// A client is stuck if no byte has moved for so long.
 const STUCK_MS: i64 = 2000;
 
-/// Whether a client's commands may wait until it reads. One whose input is no longer received may be unable to read.
+/// Whether a client's commands may wait until the client reads its replies. A client whose input is no longer received may be
+/// unable to read.
 pub(crate) fn may_await_reading(connection: &Connection) -> bool {
     connection.link.output.pending() > UNREAD_BYTES
         && !connection.link.closing.has_begun()
@@ -80,7 +81,7 @@ fn finds_room(view: &CoreView, Connection { client, .. }: &Connection, needed: u
         || may_borrow && loans::borrow(view, Account::Clients, needed, needed + budget::share(Account::Clients))
 }
 
-/// Closes a client whose output has grown beyond the budget. True if it has.
+/// Closes a client whose output has grown beyond the budget. True if the client was closed.
 #[inline]
 pub(crate) fn limit_output(view: &CoreView, connections: &mut Connections, counters: &mut Counters, index: ConnectionId) -> bool {
     if !budget::is_limited() {
@@ -160,7 +161,7 @@ pub(crate) fn evict_stuck(view: &CoreView, connections: &mut Connections, counte
 
 fn is_stuck(connection: &Connection, now: SteadyMs) -> bool {
     let link = &connection.link;
-    // Otherwise the node is what the client waits for.
+    // Otherwise the client is waiting for the node.
     let is_to_blame = link.output.is_sending()
         || connection.stall == Stall::None && (link.input.pending() > 0 || connection.client.transaction.is_some());
     is_to_blame && is_limited(connection) && now - link.last_interaction_ms() > STUCK_MS

@@ -40,13 +40,15 @@ pub(crate) struct Call<'a> {
     pub command: &'static Registered,
     /// The command is part of a transaction that EXEC runs, or a script.
     pub in_exec: bool,
-    /// The open group of effects of the command's transaction or script. `None`: there is none, or it is in a shard.
+    /// The open group of effects of the command's transaction or script. `None`: no group is open, or the open group is in a
+    /// shard.
     pub effects: Option<&'a mut Effects>,
     /// The whole shards that the transaction or script has taken from their cores.
     pub shards: &'a mut [Box<Shard>],
     /// Until when messages about the command's transaction are held back. `None`: until this core's log is on disk.
     pub until: Option<Until>,
-    /// What TIME has told in the command's transaction or script, microseconds since 1970. `None`: nothing yet.
+    /// The time that TIME has returned in the command's transaction or script, microseconds since 1970. `None`: TIME has not run
+    /// yet.
     pub told_micros: Option<i64>,
 }
 
@@ -94,7 +96,7 @@ pub(crate) type Reloading = Box<dyn FnOnce(&mut Core)>;
 /// The rest of a command in a transaction or script, which has stopped for the tier.
 pub(crate) type Continuation = Box<dyn FnOnce(&mut Call<'_>, &mut Reply<'_>) -> Result<Action, Error>>;
 
-/// What the dispatcher does after a handler has returned.
+/// The dispatcher's next step after a handler has returned.
 pub(crate) enum Action {
     /// The reply is complete.
     Done,
@@ -115,7 +117,7 @@ pub(crate) enum Action {
     Block { timeout_ms: i64, claimed: Arc<AtomicBool>, needs_log: bool },
     /// Forget the connection's watched keys on all shards; the reply is complete.
     Unwatch,
-    /// The reply is complete; close when it is sent.
+    /// The reply is complete. Close the connection when the reply is sent.
     Close,
     /// Run the command once more, in a transaction that holds its keys.
     HoldKeys,
@@ -159,17 +161,18 @@ pub(crate) struct Gather {
     pub on: On,
     /// Counts as [`Needs::Nothing`] in a transaction or script that holds keys: the job might otherwise wait for that one.
     pub needs: Needs,
-    /// What the executor for other nodes has to do before `finish` runs.
+    /// The work that the peers thread has to do before `finish` runs.
     pub asks: AsksPeers,
     pub own_part: OwnPart,
     pub job: Arc<dyn Fn(&mut Core) -> JobResult + Send + Sync>,
     /// Gets the parts in the order of the cores asked. Not called if the connection has gone, unless `outlives_client`.
     pub finish: Finish,
-    /// `finish` must run in any case, because it undoes something that the job has done. It must not use the connection.
+    /// `finish` must run even if the client has gone, because it undoes a change that the job has made. It must not use the
+    /// connection.
     pub outlives_client: bool,
     /// The reply waits as for [`Action::Deferred`].
     pub is_deferred: bool,
-    /// It is a search, and the client's next ones may begin before it is answered.
+    /// The gathering is a search, and the client's next searches may begin before it is answered.
     pub may_overlap: bool,
     /// Threads that are stuck are not asked, and their parts are missing. Only for [`Gather::up_to_date`].
     pub skips_stuck: bool,
@@ -181,7 +184,7 @@ pub(crate) struct Gather {
 pub(crate) type Finish =
     Box<dyn FnOnce(&mut Core, ConnectionId, Vec<JobResult>, &mut Reply<'_>) -> Result<Option<Gather>, Error>>;
 
-/// What a gathering wants of the executor for other nodes.
+/// A gathering's request to the peers thread.
 pub(crate) enum AsksPeers {
     Nothing,
     /// The executor publishes statistics that cover everything acknowledged so far.
@@ -192,18 +195,18 @@ pub(crate) enum AsksPeers {
     Transfer(Box<Transfer>),
 }
 
-/// What a core waits for before it runs its job.
+/// The condition for which a core waits before it runs its job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Needs {
     /// Only the connections that are moving to the core, like `AllKeys`.
     Nothing,
-    /// The job delivers a message to subscribers, which never move. It runs at once, so it precedes all that its client's later
-    /// commands cause, and the client does not wait for it.
+    /// The job delivers a message to subscribers, which never move. The job runs at once, so it precedes all effects of its
+    /// client's later commands, and the client does not wait for it.
     Subscribers,
-    /// Wait until the core has read what had arrived on its sockets.
+    /// Wait until the core has read the bytes that had arrived on its sockets.
     Input,
-    /// Wait for the earlier work on these keys, and of this client. The job uses nothing but the shard, and does not get that if a
-    /// busy script holds it.
+    /// Wait for the earlier work on these keys, and of this client. The job uses only the shard, and does not get the shard while
+    /// a busy script holds it.
     Keys(Arc<(ClientId, Vec<Box<[u8]>>)>),
     /// Wait until neither the shard nor any of its keys is away. The shard then holds the results of all answered transactions. A
     /// busy script ends the wait, and the job runs without the shard.

@@ -1,4 +1,4 @@
-//! The connections of one core, by their ids, and what they wait for: the reactor, or the end of a stall.
+//! The connections of one core, by their ids, and the queues in which they wait for the reactor or for the end of a stall.
 
 use super::client::{Blocked, Special};
 use super::connection::{Connection, Stall};
@@ -85,7 +85,7 @@ impl Connections {
         self.generation
     }
 
-    /// Creates a client without a socket, whose replies nobody reads. Returns its index and generation.
+    /// Creates a client without a socket, whose replies are not read. Returns its index and generation.
     pub(crate) fn add_internal_client(&mut self, id: ClientId, now: SteadyMs) -> (ConnectionId, u32) {
         let generation = self.new_generation();
         let mut connection = Connection::new(id, -1, generation, String::new(), String::new(), true, now);
@@ -137,13 +137,13 @@ impl Connections {
         self.stalled.add(index, &mut self.slab[index.0 as usize], what);
     }
 
-    /// Ends a connection's stall. It goes on with its input later in this turn, or in the next.
+    /// Ends a connection's stall. The connection goes on with its input later in this turn, or in the next.
     pub(crate) fn resume(&mut self, index: ConnectionId) {
         self[index].stall = Stall::None;
         self.stalled.resume(index);
     }
 
-    /// Claims the blocked clients that are meant, so that they are released with `error`.
+    /// Claims the blocked clients for which `is_meant` returns true, so that they are released with `error`.
     pub(super) fn claim_blocked(&mut self, is_meant: impl Fn(&Blocked) -> bool, error: &'static str) {
         let clients = self.slab.iter().map(|(_, connection)| &connection.client);
         let claimed =

@@ -1,4 +1,4 @@
-//! One core's counters: plain numbers, added up over the cores when somebody asks.
+//! One core's counters: plain numbers, which INFO and other reports add up over the cores.
 
 use super::connection::GroupKind;
 use super::usage::{Ledger, Totals, UsageByUser};
@@ -52,19 +52,19 @@ pub(crate) struct Counters {
     pub counts_ended_waits: bool,
 }
 
-/// What a core's work with other cores has cost.
+/// The costs of a core's work with other cores.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MeshCounters {
     /// Messages to other cores, and the bytes of the commands and replies in them.
     pub messages: u64,
     pub bytes: u64,
-    /// Sleeping cores that this one has woken, and those whose messages it has handled itself.
+    /// The number of sleeping cores that this core has woken, and the number whose work it has stolen.
     pub wakes: u64,
     pub visits: u64,
     /// Transactions that this core has coordinated, by [`GroupKind`], and the groups that they have formed.
     pub transactions: [u64; GroupKind::ALL.len()],
     pub groups: u64,
-    /// Transactions that it has coordinated outside of a group.
+    /// Transactions that this core has coordinated outside of a group.
     pub solos: u64,
     /// Work that had to wait for a lock of this core's shard.
     pub lock_waits: u64,
@@ -87,7 +87,7 @@ impl MeshCounters {
 pub(crate) struct CommandCounters {
     pub calls: u64,
     pub nanos: u64,
-    /// Refused before they ran.
+    /// Calls that were refused before they ran.
     pub rejected: u64,
     /// Ran and replied an error.
     pub failed: u64,
@@ -116,7 +116,7 @@ impl SlowCalls {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     Done,
-    /// It replied an error.
+    /// The command has replied with an error.
     Failed,
     /// The client is blocked. See [`Counters::resumed`].
     Waits,
@@ -196,13 +196,13 @@ impl Counters {
         self.participants += participants;
     }
 
-    /// The time of all commands. That within a script or a transaction counts once.
+    /// The time of all commands. The time of a command within a script or a transaction counts once.
     #[inline]
     pub(crate) fn commands_nanos(&self) -> u64 {
         self.spent_nanos.saturating_sub(self.nested_nanos)
     }
 
-    /// The commands, time and errors that are counted from now on are those of `user`.
+    /// Attributes all commands, time and errors from now on to `user`.
     #[inline(always)]
     pub(crate) fn charge(&mut self, user: UserId) {
         if self.users.charged() != user {
@@ -210,7 +210,7 @@ impl Counters {
         }
     }
 
-    /// Counts for no user what `count` counts.
+    /// Runs `count`, and attributes its counts to no user.
     pub(crate) fn uncharged<T>(&mut self, count: impl FnOnce(&mut Counters) -> T) -> T {
         let user = self.users.charged();
         self.charge(UserId::NOBODY);
@@ -225,13 +225,13 @@ impl Counters {
         self.users.settle(totals, next);
     }
 
-    /// What each user has used since the start, or since CONFIG RESETSTAT.
+    /// Each user's usage since the start, or since CONFIG RESETSTAT.
     pub(crate) fn usage_by_user(&mut self) -> UsageByUser {
         self.settle_users(self.users.charged());
         self.users.sums()
     }
 
-    /// What each user has used since the last call.
+    /// Each user's usage since the last call.
     pub(super) fn end_period_of_users(&mut self, users: &Users) -> UsageByUser {
         self.settle_users(self.users.charged());
         self.users.end_period(users)
@@ -333,7 +333,7 @@ impl Counters {
         }
     }
 
-    /// A copy without what is counted per command or per user.
+    /// A copy without the counters per command and per user.
     pub(crate) fn totals(&self) -> Counters {
         Counters {
             connections_received: self.connections_received,

@@ -21,7 +21,7 @@ pub(crate) struct Fieldsets {
 }
 
 impl Fieldsets {
-    /// Does what a command with this use and these arguments does to the fieldsets. Returns how many it has removed.
+    /// Applies a command with this use and these arguments to the fieldsets. Returns the number of removed fieldsets.
     pub(crate) fn apply(&mut self, usage: FieldsetUse, args: Args<'_>) -> Result<usize, Error> {
         match usage {
             FieldsetUse::Prepares => self.prepare(args.at(NAME_AT), args.from(NAME_AT + 1)).map(|()| 0),
@@ -34,7 +34,7 @@ impl Fieldsets {
         }
     }
 
-    /// The bound form of a command, and its arguments. `None`: it needs no fieldset, or one that is not here.
+    /// The bound form of a command, and its arguments. `None`: the command needs no fieldset, or needs one that does not exist.
     pub(crate) fn bind(&self, command: &Registered, args: Args<'_>) -> Option<(&'static Registered, ArgsBuf)> {
         let bound = command.bound?;
         let fieldset = self.by_name.get(args.at(FIELDSET_AT))?;
@@ -53,7 +53,7 @@ impl Fieldsets {
         self.bytes
     }
 
-    /// After an error a fieldset of that name is as it was.
+    /// After an error, an existing fieldset of that name is unchanged.
     fn prepare(&mut self, name: &[u8], fields: Args<'_>) -> Result<(), Error> {
         let bytes = self.bytes - self.bytes_of(name) + OVERHEAD_BYTES + name.len() + Fieldset::bytes_for(fields);
         if bytes > BYTES_MAX {

@@ -24,7 +24,7 @@ impl Core {
         let active_expire = shard.settings.active_expire;
         let replica = self.view.role(self.view.config());
         shard.settings = Settings { active_expire, replica, ..self.view.settings().clone() };
-        // While it was away the log may have been switched on or off, or a load have begun.
+        // While the shard was away, the log may have been switched on or off, or a load may have begun.
         shard.effects.enabled = self.view.keeps_effects();
         self.store.put_back(shard);
         self.caches.tell_shard_of_caches(&mut self.store);
@@ -73,7 +73,7 @@ impl Core {
     }
 
     /// Adopts the node's current ACL users, and closes connections whose user was deleted or has lost access to a subscribed
-    /// channel. If `caller` is among them, it stays open for its pending reply and the result is true.
+    /// channel. If `caller` is among those connections, it stays open for its pending reply and the result is true.
     pub(crate) fn follow_users(&mut self, caller: Option<ClientId>) -> bool {
         let users = self.view.node().access.users();
         if users.iter().len() < self.view.users().iter().len() {
@@ -98,7 +98,7 @@ impl Core {
         !callers.is_empty()
     }
 
-    /// Refreshes what the gate knows of the node.
+    /// Refreshes the core's copy of the node's conditions, by which the gate decides.
     pub(crate) fn refresh_conditions(&mut self) {
         if self.view.follow_role() {
             self.change_role();
@@ -132,7 +132,8 @@ impl Core {
     }
 
     /// When writers outpace the coordinator, the records of the keys that they change pile up in the shard. Above a limit the
-    /// node's writes pause until half of it is free again; reads continue. Writes already in flight may still exceed the limit.
+    /// node's writes pause until half of that limit is free again; reads continue. Writes already in flight may still exceed the
+    /// limit.
     #[inline]
     pub(crate) fn watch_waiting_records(&mut self) {
         if self.store.watch_cut(&self.view) {

@@ -10,7 +10,7 @@ use kvshard::keyspace::slot::SlotId;
 use kvshard::random::Random;
 use std::sync::Arc;
 
-/// What HOTKEYS START has asked for.
+/// The options of HOTKEYS START.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct HotKeysOptions {
     pub by_time: bool,
@@ -83,7 +83,7 @@ impl HotKeys {
         self.ended_ms.get_or_insert(now);
     }
 
-    /// Ends the counting if its time is over. True: it has just ended.
+    /// Ends the counting if its time is over. True: the counting has just ended.
     pub(crate) fn end_in_time(&mut self, now: SteadyMs) -> bool {
         let until = self.began_ms + self.wanted.duration_ms;
         let ends = self.is_counting() && self.wanted.duration_ms > 0 && now >= until;

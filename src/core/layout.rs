@@ -1,4 +1,4 @@
-//! Whether the node's shards are merged, and what the cores measure for that choice. [`dispatch::layout`](crate::dispatch) makes it.
+//! Whether the node's shards are merged, and the measurements from which [`dispatch::layout`](crate::dispatch) decides that.
 
 use crate::wait;
 use kvshard::ShardId;
@@ -20,13 +20,14 @@ pub(crate) struct Layout {
     pub is_to_switch: AtomicBool,
 }
 
-/// What cores have done: in total, or per second.
+/// The work that cores have done: in total, or per second.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Workload {
     pub commands: f64,
     /// The batches that the commands of a turn make for split shards, at most one for each home.
     pub visits: f64,
-    /// Those of them that are a script outside a pipeline. It wakes its core, as no other can run Lua for that one.
+    /// The batches among `visits` that are a script outside a pipeline. Such a script wakes its core, because no other thread can
+    /// run Lua for that core.
     pub wakes: f64,
     /// See [`Counters::entangled`](super::counters::Counters::entangled) and the fields that follow it; `exclusive` is in seconds.
     pub entangled: f64,
@@ -51,8 +52,8 @@ impl Layout {
         }
     }
 
-    /// The partition in force. No switch happens while it is locked, or while a core has an unread message. So another thread
-    /// locks it to send all cores messages that have to meet the same layout.
+    /// The partition in force. The layout does not switch while this lock is held, or while a core has an unread message. So a
+    /// thread holds the lock while it sends all cores messages that must be handled under one layout.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Partition> {
         wait::lock(&self.partition)
     }
@@ -84,7 +85,7 @@ impl Layout {
         wait::lock(&self.workloads)[core] = workload;
     }
 
-    /// The sum of what the cores have last published.
+    /// The sum of the workloads that the cores have last published.
     pub(crate) fn workload(&self) -> Workload {
         wait::lock(&self.workloads).iter().fold(Workload::default(), |sum, own| sum.combined(own, |sum, own| sum + own))
     }

@@ -1,9 +1,9 @@
 //! Room that a cache lends to messages, transactions and scripts.
 //!
-//! Keys of a cache may be evicted, and such work may not. So at its budget it borrows from the data. A loan
-//! [counts against `maxmemory`](budget::counted), so eviction and defragmentation make the room as they do for a write, and the
-//! process does not grow. Publishers and transactions wait for that at the gate. A script cannot wait while it holds keys, so it
-//! starts again when the room is there.
+//! A cache may evict keys, but should not fail such work. So when the work reaches its budget, it borrows room from the data. A
+//! loan [counts against `maxmemory`](budget::counted), so eviction and defragmentation make the room as they do for a write, and
+//! the process does not grow. Publishers and transactions wait for that at the gate. A script cannot wait while it holds keys, so
+//! it starts again when the room is there.
 
 use super::view::CoreView;
 use crate::observe::{memory, slabs};

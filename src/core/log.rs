@@ -21,10 +21,10 @@
 //! gets a marker once that segment is on disk ([`Line::after`], [`SETTLED`]). If the machine fails in between, recovery can thus
 //! detect data that follows lost bytes.
 //!
-//! **Windows.** The log notes where each window of the [order](crate::exchange::order) ends, and reports the window when that much is
-//! written. Without `always` a write also counts when it has failed, or when a sync has held it up for [`PATIENCE_MS`].
-//! What is acknowledged in this way dies with the process, so after [`UNWRITTEN_MAX`] the log is [overdue](Log::is_overdue), and
-//! writers wait.
+//! **Windows.** The log notes where each window of the [order](crate::exchange::order) ends, and reports the window when that
+//! much is written. Without `always` a write also counts when it has failed, or when a sync has held it up for [`PATIENCE_MS`].
+//! Writes that are acknowledged in this way are lost if the process dies, so after [`UNWRITTEN_MAX`] the log is
+//! [overdue](Log::is_overdue), and writers wait.
 //!
 //! **A failed sync** without `always` is reported only once: the kernel may have dropped the unwritten pages, and the next sync
 //! succeeds. The log then stays in doubt until a rewrite has put the whole data set into a new base.
@@ -69,7 +69,7 @@ pub(crate) struct Log {
     appended_bytes: u64,
     /// The [digest](crate::persistence::digests) of its commands.
     digest: u64,
-    /// That of earlier segments, until this one has it.
+    /// The sum of the digests of earlier segments, until it is written into this segment.
     unwritten_sum: Option<DigestSum>,
     /// Encoder for the current segment; its timestamps follow the configuration.
     encoder: SegmentEncoder,
@@ -77,7 +77,7 @@ pub(crate) struct Log {
     is_guarded: bool,
     /// The files say already that this core has all its windows up to this number.
     whole_to: u64,
-    /// Chunks to be written, the oldest first; the last one still grows, if it is of the present segment.
+    /// Chunks to be written, the oldest first. The last chunk still grows if it belongs to the present segment.
     queue: VecDeque<Chunk>,
     /// The ids of the windows that are not reported as written, each with its last chunk.
     windows: VecDeque<(u64, u64)>,
@@ -91,7 +91,7 @@ pub(crate) struct Log {
     has_failed: bool,
     /// Chunks up to this one are on disk, whatever the policy.
     synced: u64,
-    /// Pending marks, each with the chunk that has to be on disk for it.
+    /// Pending marks, each with the chunk that has to be on disk before the mark counts as synced.
     marks: VecDeque<(u64, Weak<Mark>)>,
     writing: Option<Writing>,
     syncing: Option<Syncing>,
@@ -134,7 +134,7 @@ struct Chunk {
     segment: Arc<Segment>,
     number: u64,
     bytes: Rope,
-    /// When replies stopped waiting for this chunk. `None`: they wait.
+    /// When replies stopped waiting for this chunk. `None`: replies still wait.
     waived_at: Option<Moment>,
 }
 
@@ -148,7 +148,7 @@ struct Writing {
 
 /// The sync under way.
 struct Syncing {
-    /// The last chunk that was written before it.
+    /// The last chunk that was written before the sync began.
     until: u64,
     segment: SegmentSeq,
     began_ms: SteadyMs,
@@ -169,7 +169,7 @@ pub(crate) enum How {
     AtOnce,
     /// By the ring, concurrently with a sync.
     Beside,
-    /// By the ring; it ends when the bytes are on disk.
+    /// By the ring; the write ends when the bytes are on disk.
     Through,
 }
 
@@ -178,7 +178,7 @@ pub(crate) enum How {
 pub(crate) enum Completed {
     /// Success; more data may be on disk.
     Progress,
-    /// Failed with this system error number; it is retried later.
+    /// Failed with this system error number; the operation is retried later.
     Failed { errno: i32, writing: bool },
 }
 
@@ -208,8 +208,8 @@ impl Log {
         self.unwritten_sum = sum;
     }
 
-    /// At the start: takes the digest of what the segment has already, and the sum of all earlier segments, and the last window's
-    /// number. The first sync of `everysec` is due a second later.
+    /// At the start: takes the digest of the segment's present content, the sum of the digests of all earlier segments, and the
+    /// last window's number. The first sync of `everysec` is due a second later.
     pub(crate) fn begin(&mut self, now_ms: SteadyMs, own: u64, earlier: Option<DigestSum>, last_number: u64) {
         self.whole_to = last_number;
         self.digest = own;
@@ -400,7 +400,7 @@ impl Log {
         self.synced >= self.last_chunk
     }
 
-    /// Places a mark at the current end of the log, and drops marks that nobody waits for any more.
+    /// Sets a mark at the current end of the log, and drops the marks that no thread waits for any more.
     pub(crate) fn mark(&mut self, mark: &Arc<Mark>) {
         self.marks.retain(|(_, mark)| mark.strong_count() > 0);
         match self.is_on() {
@@ -420,7 +420,7 @@ impl Log {
         None
     }
 
-    /// The longest time that a write or a sync has taken since the last call, also if it has not ended.
+    /// The longest time that a write or a sync has taken since the last call, including one that is still under way.
     pub(crate) fn take_longest_wait_ms(&mut self, now_ms: SteadyMs) -> u64 {
         let began = [self.writing.as_ref().map(|write| write.began_ms), self.syncing.as_ref().map(|sync| sync.began_ms)];
         let ended_ms = std::mem::take(&mut self.longest_wait_ms);
@@ -582,7 +582,7 @@ impl Log {
         }
     }
 
-    /// Whether logging is off, and the disk refuses what was logged before.
+    /// Whether logging is off, and the disk refuses the data that was logged before.
     pub(crate) fn is_left_failing(&self) -> bool {
         !self.is_on() && self.is_failing() && self.writing.is_none() && self.syncing.is_none()
     }

@@ -15,7 +15,8 @@ use std::sync::atomic::Ordering;
 /// Replies of at least this many bytes are moved into an empty output buffer instead of being copied.
 const TAKEN_BYTES_MIN: usize = 1 << 20;
 
-/// Bytes of messages that may wait for a reply. More go ahead of it, into the output, whose limits then apply.
+/// Bytes of messages that may wait for a reply. Beyond that, the messages go ahead of the reply, into the output, whose limits
+/// then apply.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
 impl Connections {
@@ -96,8 +97,8 @@ impl Connections {
         String::from_utf8_lossy(line.trim_ascii_end()).into_owned()
     }
 
-    /// Sends a subscriber a published message. Since [`Change::ReplyBeforeOwnMessage`] it follows the reply of a command that
-    /// is running, as that command may have published it.
+    /// Sends a subscriber a published message. Since [`Change::ReplyBeforeOwnMessage`] the message follows the reply of a command
+    /// that is running, as that command may have published it.
     pub(super) fn push_message(&mut self, view: &CoreView, index: ConnectionId, write: impl FnOnce(&mut Vec<u8>)) {
         let connection = &mut self[index];
         let is_held = connection.awaits_values() && view.config().has(Change::ReplyBeforeOwnMessage);

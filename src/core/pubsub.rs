@@ -28,7 +28,7 @@ impl Kind {
     }
 }
 
-/// What one connection is subscribed to.
+/// The channels and patterns of one connection.
 #[derive(Default)]
 pub(crate) struct Subscriptions {
     pub channels: HashSet<Box<[u8]>>,
@@ -83,7 +83,7 @@ impl Subscriptions {
         self.channels.len() + self.patterns.len() + self.shard_channels.len()
     }
 
-    /// Whether a condition holds for all names. It is also told whether a name is a pattern.
+    /// Whether `holds` returns true for all names. Its second argument says whether the name is a pattern.
     pub(crate) fn all(&self, holds: impl Fn(&[u8], bool) -> bool) -> bool {
         let mut channels = self.channels.iter().chain(&self.shard_channels);
         channels.all(|name| holds(name, false)) && self.patterns.keys().all(|name| holds(name, true))
@@ -175,7 +175,7 @@ impl PubSub {
         receivers
     }
 
-    /// Channels with subscribers on this core, those matching `pattern` if given.
+    /// Channels with subscribers on this core; with `pattern`, only the channels that match it.
     pub(crate) fn channels(&self, shard: bool, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let map = if shard { &self.shard_channels } else { &self.channels };
         map.keys().filter(|name| pattern.is_none_or(|pattern| glob::matches(pattern, name, false))).cloned().collect()

@@ -31,11 +31,12 @@ pub(crate) struct Registered {
     /// Index of its statistics; each subcommand has an index of its own.
     pub index: usize,
     pub plan: Plan,
-    /// It runs on the shard of each key by itself, never blocks, and needs nothing else: no other key, subcommand or fieldset.
+    /// The command runs on the shard of each key by itself, never blocks, and needs nothing else: no other key, subcommand or
+    /// fieldset.
     pub is_plain: bool,
-    /// It may give a key elements for which clients can wait.
+    /// The command may give a key elements for which clients can wait.
     pub may_fill: bool,
-    /// It can get an [audit line](super::audit).
+    /// The command can get an [audit line](super::audit).
     pub is_audited: bool,
     pub subcommands: Vec<&'static Registered>,
     /// For a command that needs a fieldset: the form that has one. It shares the command's statistics and permissions.
@@ -180,7 +181,7 @@ impl Registry {
         self.has_renamed
     }
 
-    /// A write that was called by a new name, under its original one: so it must stand in files and in the stream.
+    /// Rewrites a write that was called by a new name to its original name, which files and the stream must use.
     #[inline]
     pub(crate) fn under_own_name(&self, command: &Registered, args: Args<'_>) -> Option<ArgsBuf> {
         if self.has_renamed { with_own_name(command, args) } else { None }
@@ -273,12 +274,12 @@ impl Registered {
         self.subcommands.iter().copied().find(|sub| sub.spec.name.as_bytes()[start..].eq_ignore_ascii_case(word))
     }
 
-    /// Its name as people write it.
+    /// The command's name as people write it.
     pub(crate) fn shown(&self) -> String {
         shown(self.spec.name)
     }
 
-    /// The name of its container, or its own if it has none.
+    /// The name of the command's container, or the command's own name if it has no container.
     pub(crate) fn container(&self) -> &'static str {
         self.spec.name.split('|').next().unwrap_or(self.spec.name)
     }

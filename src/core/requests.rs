@@ -1,4 +1,4 @@
-//! What commands and other threads have asked of a core's loop.
+//! The requests of commands and of other threads to a core's loop.
 
 use crate::exchange::coordinator::ToCore;
 use crate::exchange::persistence::Saving;
@@ -19,9 +19,9 @@ pub(crate) struct Requests {
     pub flush_sleep: Duration,
     /// DEBUG PAUSE-CRON: the periodic work is left out.
     pub is_cron_paused: bool,
-    /// Something has happened that may have left work for the next turn.
+    /// An event may have left work for the next turn, so the core must not sleep.
     pub is_turn_due: bool,
-    /// What [`ToCore::ReadLinks`] has brought.
+    /// The content of the latest [`ToCore::ReadLinks`], until the reactor takes it.
     pub links_to_read: Option<Option<Arc<OwnedFd>>>,
 }
 

@@ -40,7 +40,8 @@ pub(crate) struct Script {
     pub name: String,
     pub text: Arc<[u8]>,
     pub flags: ScriptFlags,
-    /// Where the keys come from that it uses besides the declared ones. `None`: that is unknown, or it needs more than keys.
+    /// The sources of the keys that the script uses besides its declared ones. `None`: the sources are unknown, or the script
+    /// needs more than keys.
     key_prefixes: Option<Vec<Source>>,
     /// Bytes of the shebang, which is not compiled.
     skipped: usize,
@@ -56,7 +57,7 @@ struct Usage {
     is_evicted: AtomicBool,
 }
 
-/// The options of an interpreter that may use so many bytes.
+/// The options of an interpreter that may use `memory_max` bytes.
 pub(crate) fn interpreter_options(config: &Config, memory_max: usize) -> kvscript::Options {
     kvscript::Options { memory_max, version: config.redis_version, has_deprecated_api: config.lua_enable_deprecated_api }
 }
@@ -84,7 +85,7 @@ impl Script {
     }
 }
 
-/// What a client wants to run: a script, or a function of a library.
+/// The code that a client wants to run: a script, or a function of a library.
 pub(crate) struct ScriptCall {
     pub program: Program,
     /// `numkeys`: how many of the following arguments are keys.
@@ -148,7 +149,7 @@ impl Program {
     }
 
     /// Whether the code is proven to use no keys but its declared ones, and nothing else of the node. Such a script never has to
-    /// be rolled back for what it asks, so it can travel like a command.
+    /// be rolled back because of a command that it calls, so it can travel like a command.
     pub(crate) fn is_confined(&self) -> bool {
         matches!(self, Program::Script(script) if script.key_prefixes.as_ref().is_some_and(Vec::is_empty))
     }
@@ -211,7 +212,7 @@ impl ScriptCache {
         self.cached().scripts.get(digest).cloned()
     }
 
-    /// Adds a script. `stays`: it was loaded by SCRIPT LOAD.
+    /// Adds a script. `stays`: the script was loaded by SCRIPT LOAD.
     fn add(&self, script: Arc<Script>, stays: bool) -> Arc<Script> {
         let mut cached = self.cached();
         let digest = script.digest;
@@ -304,7 +305,7 @@ fn key_prefixes(sites: &[CallSite], registry: &Registry) -> Option<Vec<Source>> 
     Some(prefixes.into_iter().collect())
 }
 
-/// Those of the arguments that may be keys. `None`: the command may need more than the keys that it names.
+/// The sources of the arguments that may be keys. `None`: the command may need more than the keys that it names.
 fn sources_of_keys<'a>(CallSite { command, sources }: &'a CallSite, registry: &Registry) -> Option<&'a [Option<Source>]> {
     let command = registry.by_word(command).filter(|command| command.subcommands.is_empty())?;
     let spec = command.spec;
@@ -558,7 +559,7 @@ impl Scripts {
         }
     }
 
-    /// Takes back the interpreter of [`Scripts::take`]. If it `has_state`, it goes to the program's library.
+    /// Takes back the interpreter of [`Scripts::take`]. With `has_state`, the program's library keeps the interpreter.
     pub(crate) fn end_run(&mut self, program: &Program, has_state: bool, interpreter: Box<Interpreter>) {
         match program {
             Program::Function { library, .. } if has_state => library.state.put(interpreter.park_with(&library.digest)),
@@ -571,7 +572,7 @@ impl Scripts {
     }
 }
 
-/// Fails if no more code may be loaded for good, beside the `loaded` bytes of it. Scripts that run need the rest of the budget.
+/// Fails if the budget allows no more permanent code beside the `loaded` bytes. Running scripts need the rest of the budget.
 pub(crate) fn check_room(loaded: usize) -> Result<(), Error> {
     match loaded as u64 > budget::share(Account::Scripts) / 4 && budget::is_tight(Account::Scripts) {
         true => Err(Error::Text("OOM loaded scripts and functions have used up their memory; see 'maxmemory-headroom'")),
@@ -579,7 +580,7 @@ pub(crate) fn check_room(loaded: usize) -> Result<(), Error> {
     }
 }
 
-/// What `redis.log` writes.
+/// Writes a line of `redis.log`.
 pub(crate) fn log_line(level: kvscript::Log, text: &[u8]) {
     let text = String::from_utf8_lossy(text);
     match level {

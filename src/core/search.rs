@@ -1,7 +1,7 @@
 //! A core's side of search: the indexes that follow its shard, and its reference to the catalog.
 //!
-//! The catalog is part of the data set. Every shard holds it, and it changes only while one core holds all shards or while the node
-//! loads. The first shard publishes it for the handlers, which touch no shard.
+//! The catalog is part of the data set. Every shard holds it, and it changes only while one core holds all shards or while the
+//! node loads. The first shard publishes the catalog for the handlers, which touch no shard.
 
 use super::shared::Node;
 use super::store::Store;
@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// Short in tests, so that the simulated node writes between the slices of a query.
 const SLICE: Budget = if cfg!(test) { Budget(2000) } else { Budget::SLICE };
 
-/// What all cores share.
+/// The state of search that all cores share.
 pub(crate) struct NodeSearch {
     pub catalog: Arc<Newest<Catalog>>,
     pub cursors: Cursors,
@@ -301,7 +301,7 @@ pub(crate) fn has_upkeep(store: &Store) -> bool {
     of_core(store).is_some_and(|search| (search.has_upkeep() && search.fetches.are_done()) || search.is_needless())
 }
 
-/// A job: does a slice of backfilling and freeing, unless keys are away. A backfill would miss those.
+/// A job: does a slice of backfilling and freeing, unless keys are away. A backfill would miss those keys.
 pub(crate) fn upkeep(view: &CoreView, store: &mut Store) {
     let now = view.now();
     let ran = store.run_slice(|shard| {

@@ -1,7 +1,7 @@
 //! The client state that a command needs, captured when the command is accepted.
 //!
-//! A command may run later and on another core than where it was read, and its connection may be gone by then. Whoever runs the command
-//! therefore takes the database, the protocol and the like from here and never from the connection.
+//! A command may run later and on another core than where it was read, and its connection may be gone by then. The code that runs
+//! the command therefore takes the database, the protocol and the like from here and never from the connection.
 
 use crate::acl::UserId;
 use kvcluster::client_address::{Family, Reach};
@@ -24,7 +24,7 @@ pub(crate) struct Session {
     pub imports: bool,
     /// [`UserId::NOBODY`] until the client has logged in.
     pub user: UserId,
-    /// That user may not do everything.
+    /// The client's user may not do everything.
     pub is_restricted: bool,
     /// The client's user may read every key.
     pub reads_all_keys: bool,

@@ -1,4 +1,4 @@
-//! What the cores of a node share. A command on one key writes nothing here but its own core's [`PerCore`].
+//! The state that the cores of a node share. A command on one key writes nothing here but its own core's [`PerCore`].
 
 mod gauge;
 mod owners;
@@ -86,7 +86,7 @@ pub(crate) struct Evictions {
 /// How long memory has been above a limit: `maxmemory`, or that of fragmentation. Times are microseconds since the node's start.
 #[derive(Default)]
 pub(crate) struct Exceeded {
-    /// When memory use last rose above the limit; 0: it is not above.
+    /// When memory use last rose above the limit; 0: memory use is not above the limit.
     since: AtomicU64,
     /// Total length of all earlier periods above the limit.
     before: AtomicU64,
@@ -100,7 +100,7 @@ impl Exceeded {
             return;
         }
         if is_above {
-            // Another core may have noticed it first.
+            // Another core may have noticed the excess first.
             let _earlier = self.since.compare_exchange(0, now().max(1), Ordering::Relaxed, Ordering::Relaxed);
         } else {
             let since = self.since.swap(0, Ordering::Relaxed);
@@ -240,13 +240,13 @@ impl Node {
         self.process.uptime().as_micros() as u64
     }
 
-    /// Those that count against `maxclients`.
+    /// The number of connections that count against `maxclients`.
     pub(crate) fn connections(&self) -> usize {
         let all: usize = self.per_core.iter().map(|core| core.connections.load(Ordering::Relaxed)).sum();
         all.saturating_sub(self.clients.surplus.get() + self.clients.peers.get())
     }
 
-    /// What each core publishes.
+    /// The state that each core publishes.
     pub(crate) fn each_core(&self) -> impl Iterator<Item = (ShardId, &PerCore)> + Clone {
         ShardId::all(self.cores).zip(&self.per_core[..])
     }
@@ -256,7 +256,7 @@ impl Node {
         self.per_core.iter().map(|core| core.keys.load(Ordering::Relaxed)).sum()
     }
 
-    /// Asks a core to free memory. True if it had not been asked before, and may have to be woken.
+    /// Asks a core to free memory. True if that core had not been asked before, and may have to be woken.
     pub(crate) fn ask_for_room(&self, core: ShardId, bytes: u64) -> bool {
         self.evictions.owed_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.per_core[core].asked_bytes.fetch_add(bytes, Ordering::Relaxed) == 0

@@ -5,7 +5,7 @@ use crate::exchange::ConnectionId;
 use slab::Slab;
 use std::collections::VecDeque;
 
-/// What a connection's next command waits for.
+/// The condition for which a connection's next command waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WaitsFor {
     /// Other cores must evict keys, or another condition that only retrying the command reveals must end, such as a handover to
@@ -23,8 +23,8 @@ pub(crate) enum WaitsFor {
     DrainEnd,
     /// The end of CLIENT PAUSE or another temporary pause.
     PauseEnd,
-    /// The end of a pause that only slows writers down. The client does not know of it, so its commands run even if it hangs up,
-    /// and the node stops reading from it instead of buffering its input.
+    /// The end of a pause that only slows writers down. The client does not know of the pause, so its commands run even if it
+    /// hangs up, and the node stops reading from the client instead of buffering its input.
     ThrottleEnd,
 }
 
@@ -45,7 +45,7 @@ impl WaitsFor {
 
 #[derive(Default)]
 pub(crate) struct Stalled {
-    /// In the order in which they stalled.
+    /// The stalled connections, in the order in which they stalled.
     waiting: Vec<(ConnectionId, WaitsFor)>,
     /// Connections whose stall has ended, whatever its cause, and whose input has not been looked at since.
     resumed: VecDeque<ConnectionId>,
@@ -85,7 +85,7 @@ impl Stalled {
         self.waiting.iter().any(|(_, other)| *other == what)
     }
 
-    /// Whether any connection waits for something that has to be polled soon.
+    /// Whether any connection waits for a condition that has to be polled soon.
     pub(crate) fn has_polling(&self) -> bool {
         self.waiting.iter().any(|(_, what)| {
             matches!(what, WaitsFor::Retry | WaitsFor::Credit | WaitsFor::Replies | WaitsFor::Reading | WaitsFor::DrainEnd)

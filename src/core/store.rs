@@ -1,4 +1,5 @@
-//! A core's part of the keyspace: its shard, which may be away with a transaction, and what stands in for it meanwhile.
+//! A core's part of the keyspace: its shard, which may be away with a transaction, and the statistics that stand in for the shard
+//! meanwhile.
 
 use super::facts::KeyspaceFacts;
 use super::search;
@@ -84,7 +85,7 @@ impl Store {
         self.shard.iter().chain([&self.scratch]).any(|shard| !shard.trash.is_empty())
     }
 
-    /// Those of the shard and the scratch shard that have such values.
+    /// The shard and the scratch shard, each only if it has deleted values to free.
     pub(crate) fn with_trash(&mut self) -> impl Iterator<Item = &mut Box<Shard>> {
         self.shard.iter_mut().chain([&mut self.scratch]).filter(|shard| !shard.trash.is_empty())
     }
@@ -152,7 +153,7 @@ impl Store {
         new_shard(view, self.random.clone().next())
     }
 
-    /// Current keyspace statistics or, while the shard is away, those from when it left.
+    /// Current keyspace statistics or, while the shard is away, the statistics from when the shard left.
     pub(crate) fn keyspace_facts(&self) -> KeyspaceFacts {
         self.shard.as_deref().map_or_else(|| self.facts_while_away.clone(), KeyspaceFacts::of)
     }

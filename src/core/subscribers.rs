@@ -1,4 +1,4 @@
-//! Delivers messages to a core's subscribers and monitors: in their order, and not before the changes behind them have a
+//! Delivers messages to a core's subscribers and monitors: in their order, and not before the changes that caused them have a
 //! [place](crate::exchange::order).
 
 use super::channels::may_get_events;
@@ -148,7 +148,7 @@ impl Subscribers {
         }
     }
 
-    /// Gives this core's subscribers or monitors a message, as soon as `until` is over and all messages before it are out.
+    /// Gives this core's subscribers or monitors a message, as soon as `until` is over and all earlier messages are delivered.
     pub(crate) fn show(&mut self, view: &CoreView, connections: &mut Connections, until: &Until, message: Message) {
         if self.shows_now(view, until) {
             return self.send(view, connections, message);
@@ -164,8 +164,8 @@ impl Subscribers {
         }
     }
 
-    /// Whether a subscriber may still have held messages, which must be delivered before its subscription ends. Only those count
-    /// that were held at the first call: under load the queue never becomes empty.
+    /// Whether a subscriber may still have held messages, which must be delivered before its subscription ends. Only the messages
+    /// that were held at the first call count: under load the queue never becomes empty.
     pub(crate) fn owes_messages(&self, connections: &mut Connections, index: ConnectionId) -> bool {
         let LaterMessages { queue, shown } = &self.later_messages;
         let client = &mut connections[index].client;

@@ -22,7 +22,7 @@ impl CoreTime {
         CoreTime { now: wall_ms(), steady: SteadyMs::now(), clock: Clock::new(), last_stamp: 0, now_is_old_at: 0 }
     }
 
-    /// The wall time when it was last read, milliseconds since 1970.
+    /// The wall time at the last reading of the clock, milliseconds since 1970.
     #[inline]
     pub(crate) fn now(&self) -> i64 {
         self.now

@@ -97,7 +97,7 @@ impl Profiler {
         }
     }
 
-    /// Tells the latency monitor of something that has taken `nanos`.
+    /// Tells the latency monitor of an event that has taken `nanos`.
     pub(crate) fn note_latency(&mut self, event: &'static str, now: i64, nanos: u64) {
         if self.latency.wants(nanos) {
             self.latency.add(event, now / 1000, nanos / 1_000_000);
@@ -209,7 +209,7 @@ impl Profiler {
 }
 
 impl Core {
-    /// Adds what this core has seen since the last call to the node's timeline.
+    /// Adds this core's activity since the last call to the node's timeline.
     pub(crate) fn update_timeline(&mut self) {
         let now = wall_ms();
         let node = self.view.node();

@@ -1,4 +1,4 @@
-//! Tells the checks of the simulated node (`simulation/oracle.rs`) what the shards do, in the order in which they do it.
+//! Reports each step of the shards to the checks of the simulated node (`simulation/oracle.rs`), in the order of the steps.
 
 use super::session::Session;
 use kvshard::command::ArgsBuf;
@@ -120,9 +120,9 @@ pub(crate) enum Event<'a> {
         db: usize,
         key: &'a [u8],
     },
-    /// The same for fields of a hash.
+    /// Like `Removed`, for fields of a hash.
     FieldsRemoved(ExpiredFields),
-    /// A core has granted so many entries to the transaction with this ticket; 0: they are back.
+    /// A core has granted this many entries to the transaction with this ticket; 0: the entries are back.
     Granted {
         core: ShardId,
         ticket: u64,
@@ -130,7 +130,8 @@ pub(crate) enum Event<'a> {
     },
     /// The peers thread adds these commands to the replication stream.
     Streamed(&'a kvreplication::encoded::Encoded),
-    /// Whether a replica may get what is streamed from now on. A new stream lies before the first snapshot's offset until its cut.
+    /// Whether a replica may get the bytes that are streamed from now on. A new stream lies before the first snapshot's offset
+    /// until its cut.
     StreamIsRead(bool),
     /// A turn of a core's loop, with the work that the core has in flight.
     Turn {

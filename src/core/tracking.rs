@@ -28,11 +28,11 @@ const HELD_MAX: usize = 1000;
 /// Which keys a client gets invalidations for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mode {
-    /// Those that it has read.
+    /// The keys that the client has read.
     All,
-    /// Those that the command after CLIENT CACHING YES has read.
+    /// The keys that the command after CLIENT CACHING YES has read.
     OptIn,
-    /// Those that it has read, but not by the command after CLIENT CACHING NO.
+    /// The keys that the client has read, except by the command after CLIENT CACHING NO.
     OptOut,
     /// All that begin with one of its prefixes.
     Broadcast,
@@ -45,7 +45,7 @@ pub(crate) struct Redirect {
     pub core: ShardId,
 }
 
-/// What a client has chosen with CLIENT TRACKING ON.
+/// The options that a client has chosen with CLIENT TRACKING ON.
 pub(crate) struct Tracking {
     pub mode: Mode,
     /// The CLIENT CACHING that was given for the command or transaction that comes next. `None`: none was.
@@ -82,14 +82,14 @@ pub(crate) enum Message {
     All,
 }
 
-/// What one core tells another about its clients' caches.
+/// A message from one core to another about the caches of the receiver's clients.
 pub(crate) enum Invalidation {
     /// A key that the client has read has changed. `by`: the client that changed it; `None`: the shard itself did.
     Read { client: ClientId, key: Arc<[u8]>, by: Option<ClientId> },
     /// A key has changed that matches the prefix of some BCAST client.
     Broadcast { key: Arc<[u8]>, by: Option<ClientId> },
-    /// Databases of this shard have changed as a whole. `flushes`: how often that has happened so far.
-    /// `shards`: how many there were then. They may be merged or split before this arrives.
+    /// Databases of this shard have changed as a whole. `flushes`: how often that has happened so far. `shards`: how many there
+    /// were then. The shards may be merged or split before this message arrives.
     Flushed { shard: ShardId, shards: u16, flushes: u64 },
     /// A message for the client `to` about the cache of `of`, which is a client of the sender.
     Redirected { to: ClientId, of: ClientId, from: ShardId, message: Message },
@@ -270,7 +270,7 @@ impl Caches {
         }
     }
 
-    /// Sends an invalidation to a client. Holds it back while a reply that may contain the old values is pending.
+    /// Sends an invalidation to a client. Holds the invalidation back while a reply that may contain the old values is pending.
     fn tell_cache(&mut self, connections: &mut Connections, index: ConnectionId, message: Message) {
         let connection = &mut connections[index];
         let waits = connection.awaits_values();
@@ -308,7 +308,7 @@ impl Client {
         self.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.map_or(0, |redirect| redirect.client.0 as i64))
     }
 
-    /// To be called when what the client caches may have changed. `core`: the one that serves the client.
+    /// Call this when the set of keys that the client caches may have changed. `core`: the core that serves the client.
     fn note_caching(&mut self, core: ShardId) {
         let tracking = self.tracking.as_deref();
         self.session.caches = tracking.filter(|tracking| tracking.caches()).map(|_| core);
@@ -317,8 +317,9 @@ impl Client {
 }
 
 impl Connection {
-    /// Whether the client waits for a reply that may contain values and that a message would overtake, as the reply has no
-    /// reserved place in the output or messages go before that place. A blocked client does once it is being served.
+    /// Whether the client waits for a reply that may contain values, and that a message would overtake. That happens if the reply
+    /// has no sequence number yet, or if messages go ahead of that number. A blocked client waits for such a reply once it is
+    /// being served.
     pub(super) fn awaits_values(&self) -> bool {
         let is_served = |blocked: &Blocked| blocked.tries_again || blocked.claimed.load(Ordering::Acquire);
         self.stall == Stall::Pending || self.awaits_script() || self.client.blocked.as_deref().is_some_and(is_served)
@@ -346,7 +347,7 @@ impl Caches {
         }
     }
 
-    /// Passes the BCAST prefixes to the shard, if it is in place. Must be called again when the shard returns.
+    /// Passes the BCAST prefixes to the shard, unless the shard is away. Must be called again when the shard returns.
     pub(crate) fn tell_shard_of_caches(&self, store: &mut Store) {
         let Some(shard) = store.shard_mut().filter(|_| !self.wanted.is_empty()) else { return };
         let wanted = self.wanted.iter().filter(|(_, (_, prefixes))| !prefixes.is_empty());

@@ -1,4 +1,4 @@
-//! What each user has used of one core.
+//! Each user's use of one core.
 //!
 //! A command pays nothing for this. The core's totals of commands, time and errors grow anyway, and one user at a time is *charged*:
 //! when the core turns to another user's work, the growth since the last turn goes to the former. Bytes are added once for a run of
@@ -17,7 +17,7 @@ const BUCKETS: usize = 256;
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Usage {
     pub commands: u64,
-    /// The time for which the commands have run. That of the commands in a script or transaction counts once.
+    /// The time for which the commands have run. The time of the commands in a script or transaction counts once.
     pub nanos: u64,
     pub errors: u64,
     /// Bytes of requests, and of replies and messages.
@@ -46,7 +46,7 @@ pub(crate) struct Ledger {
     charged: UserId,
     /// The core's totals when the charged user was last given its part.
     settled: Totals,
-    /// The present period's sums, and those that have had to leave their bucket.
+    /// The present period's sums, and the sums that have had to leave their bucket.
     buckets: Box<[(UserId, Usage); BUCKETS]>,
     displaced: UsageByUser,
     /// The sums of the periods before.
@@ -67,7 +67,7 @@ impl Usage {
         self.logins += other.logins;
     }
 
-    /// With 0 in place of negative sums.
+    /// Replaces negative sums by 0.
     fn clamped(self) -> Usage {
         let clamp = |sum: u64| sum.cast_signed().max(0).cast_unsigned();
         Usage { commands: clamp(self.commands), nanos: clamp(self.nanos), errors: clamp(self.errors), ..self }

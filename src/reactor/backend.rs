@@ -1,7 +1,7 @@
 //! The choice between io_uring and epoll (`io-backend`).
 //!
-//! io_uring is used where it works. Whether the limit on locked memory lets a thread have a ring shows only when it tries, as all
-//! processes of a user share that limit. So the choice is made thread by thread: after the first refusal all use epoll.
+//! io_uring is used where it works. All processes of a user share the limit on locked memory, so a thread learns only by trying
+//! whether it can have a ring. So the choice is made thread by thread: after the first refusal all use epoll.
 
 use super::features::{Features, SetupError};
 use crate::observe::log;
@@ -34,7 +34,7 @@ impl From<SetupError> for Refusal {
 }
 
 impl Backend {
-    /// Examines the kernel, and logs what it lacks.
+    /// Examines the kernel, and logs the features that it lacks.
     pub(crate) fn choose(config: &Config) -> Result<Backend, String> {
         let is_epoll = Arc::new(AtomicBool::new(config.io_backend == IoBackend::Epoll));
         let mut backend =
@@ -48,7 +48,7 @@ impl Backend {
         Ok(backend)
     }
 
-    /// What `make` makes with io_uring; `None` if the caller is to use epoll.
+    /// The result of `make` on io_uring; `None` if the caller has to use epoll.
     pub(crate) fn try_io_uring<T, E: Into<Refusal>>(
         &self,
         make: impl FnOnce(&Features) -> Result<T, E>,

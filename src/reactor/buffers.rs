@@ -145,8 +145,8 @@ impl BufferPool {
         Received { id, len }
     }
 
-    /// Fills a free buffer of our own by `fill`, which gets the buffer and returns how many of its bytes it has
-    /// written; an error, or nothing written, leaves the buffer free. `None` if no buffer is free.
+    /// Passes a free buffer to `fill`, which returns how many bytes it has written. After an error, or with no bytes written, the
+    /// buffer stays free. `None` if no buffer is free.
     pub(super) fn fill<E>(
         &mut self,
         fill: impl FnOnce(&mut [u8]) -> Result<usize, E>,
@@ -177,7 +177,7 @@ impl BufferPool {
         unsafe { std::slice::from_raw_parts(self.memory.base.as_ptr().add(offset), received.len as usize) }
     }
 
-    /// Makes the buffer free. The kernel learns of it at the next `publish`.
+    /// Frees the buffer. The kernel may use the buffer again after the next `publish`.
     pub(super) fn recycle(&mut self, received: Received) {
         let out = &mut self.out[usize::from(received.id)];
         assert!(*out, "a buffer is recycled by the ring it came from");

@@ -28,7 +28,7 @@ pub(crate) struct Coalescer {
     window: u32,
     began: u64,
     cpu_at_begin: u64,
-    /// Connections that have sent something in this window.
+    /// The number of connections that have sent bytes in this window.
     active: u32,
     wanted: u32,
     within: Duration,
@@ -39,16 +39,15 @@ impl Coalescer {
         Coalescer { window: 1, began: 0, cpu_at_begin: 0, active: 0, wanted: 1, within: WITHIN_MAX }
     }
 
-    /// Counts a connection as active in this window. `seen` is what this returned for the connection the last time,
-    /// initially 0.
+    /// Counts a connection as active in this window. `seen` is the result of the last call for that connection, initially 0.
     #[inline]
     pub(crate) fn note(&mut self, seen: u32) -> u32 {
         self.active += u32::from(seen != self.window);
         self.window
     }
 
-    /// How many completions to wait for at the time `now` (nanoseconds of a steady clock); 1: the first one is enough. `cpu_nanos`
-    /// tells how long the thread has worked so far; it is asked once per window.
+    /// How many completions to wait for at the time `now` (nanoseconds of a steady clock); 1: the first one is enough.
+    /// `cpu_nanos` tells how long the thread has worked so far; it is called once per window.
     #[inline]
     pub(crate) fn wanted(&mut self, now: u64, cpu_nanos: impl FnOnce() -> u64) -> u32 {
         let passed = now.saturating_sub(self.began);

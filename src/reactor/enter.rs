@@ -68,7 +68,7 @@ pub(super) fn passes(error: &io::Error) -> bool {
 
 /// Reduces the calling thread's timer slack so that waits end on time. By default the kernel may add 50 µs.
 pub(super) fn demand_exact_timers() {
-    // SAFETY: no memory is involved. Where it fails, waits are longer.
+    // SAFETY: no memory is involved. If the call fails, waits only take longer.
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1_000) };
 }
 

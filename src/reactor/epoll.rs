@@ -24,7 +24,7 @@ const EVENTS_MAX: usize = 256;
 const REPEATS_MAX: u32 = 16;
 const READABLE: u32 = libc::EPOLLIN as u32;
 const WRITABLE: u32 = libc::EPOLLOUT as u32;
-/// These are reported whatever was asked for. The operation's system call then tells what has happened.
+/// epoll reports these events even if they were not requested. The operation's system call then returns the cause.
 const ENDED: u32 = (libc::EPOLLERR | libc::EPOLLHUP) as u32;
 
 enum Input {
@@ -45,7 +45,7 @@ struct Sending {
 struct Watched {
     input: Option<(Token, Input)>,
     output: Option<Sending>,
-    /// The events that the kernel was asked for; 0: it does not know the socket.
+    /// The events that the kernel was asked for; 0: the socket is not registered with epoll.
     registered: u32,
 }
 
@@ -134,7 +134,8 @@ impl Epoll {
         }
     }
 
-    /// Asks the kernel for the events that the operations now wait for. If it refuses, they end with its error.
+    /// Asks the kernel for the events that the operations now wait for. If the kernel refuses, those operations end with its
+    /// error.
     fn register_changes(&mut self) {
         while let Some(fd) = self.changed.pop() {
             let Some(watched) = self.sockets.get_mut(&fd) else { continue };
@@ -297,7 +298,7 @@ impl Kernel for Epoll {
         let count =
             unsafe { libc::epoll_wait(self.epoll.as_raw_fd(), events.as_mut_ptr().cast(), EVENTS_MAX as i32, timeout_ms) };
         let count = syscalls::checked(count).or_else(|errno| if errno.0 == libc::EINTR { Ok(0) } else { Err(errno) })?;
-        // Whatever was left is reported again.
+        // epoll reports the events that were not handled again.
         self.ready.clear();
         for event in &events[..count as usize] {
             // SAFETY: the kernel has written the first `count` events.

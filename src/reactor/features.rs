@@ -43,7 +43,7 @@ pub(crate) struct Features {
     pub min_wait: bool,
 }
 
-/// One feature: its name in the directive that switches it off, what its lack costs, and its field.
+/// One feature: its name in the directive that switches it off, the cost of running without it, and its field.
 struct Row {
     name: &'static str,
     cost: &'static str,
@@ -101,7 +101,7 @@ pub(crate) enum SetupError {
     DisabledBySysctl(u8),
     /// A seccomp profile or security module forbids the system call.
     Forbidden,
-    /// There is no such system call: a kernel (or a sandbox in its place) without io_uring.
+    /// There is no such system call: the kernel, or a sandbox that stands in for the kernel, has no io_uring.
     Absent,
     TooOld {
         release: String,
@@ -168,7 +168,7 @@ impl fmt::Display for SetupError {
 impl std::error::Error for SetupError {}
 
 impl SetupError {
-    /// What the failure of io_uring_setup means.
+    /// Interprets an error of io_uring_setup.
     pub(super) fn from_setup(error: io::Error) -> Self {
         match error.raw_os_error() {
             Some(libc::EPERM | libc::EACCES) => {
@@ -188,7 +188,7 @@ impl SetupError {
 }
 
 impl Features {
-    /// Finds what the kernel has, leaving out `switched_off` (names as in `io-uring-features`, or [`ALL`]).
+    /// Finds the kernel's features, leaving out `switched_off` (names as in `io-uring-features`, or [`ALL`]).
     pub(crate) fn probe(switched_off: &[String]) -> Result<Self, SetupError> {
         let mut allowed = Self::default();
         for row in ROWS {
@@ -221,7 +221,7 @@ impl Features {
         Ok(found)
     }
 
-    /// Each feature that is not in use, with what that costs.
+    /// Each feature that is not in use, with the cost of running without it.
     pub(crate) fn missing(&self) -> Vec<(&'static str, &'static str)> {
         let mut copy = *self;
         ROWS.iter().filter(|row| !*(row.field)(&mut copy)).map(|row| (row.name, row.cost)).collect()
@@ -261,7 +261,7 @@ impl Features {
         builder
     }
 
-    /// Tries the feature `name` on a ring made with what is found so far, `name` included.
+    /// Tries the feature `name` on a ring that has this feature and all features found so far.
     fn works(&self, name: &str) -> io::Result<bool> {
         let mut ring = self.builder().build(PROBE_ENTRIES)?;
         match name {

@@ -1,5 +1,6 @@
-//! The hosts of the cores that sleep, whose work other cores may [steal](crate::dispatch::host::steal), and of those that are
-//! parked so that the first core can merge or split the shards.
+//! The hosts that their cores have lent out. A sleeping core lends its host so that other cores may
+//! [steal](crate::dispatch::host::steal) its work. A parked core lends its host so that the first core can merge or split the
+//! shards.
 
 use crate::dispatch::host::Host;
 use crate::wait;
@@ -49,7 +50,7 @@ impl IdleHosts {
         sleep()
     }
 
-    /// Calls `work` with the host of `core`, if that is on offer and nobody else uses it.
+    /// Calls `work` with the host of `core`, if that host is on offer and no other thread uses it.
     pub(crate) fn steal<T>(&self, core: ShardId, work: impl FnOnce(&mut Host) -> T) -> Option<T> {
         offered_for(&mut *self.0[core].0.try_lock().ok()?, Purpose::Stealing).map(work)
     }

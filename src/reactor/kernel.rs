@@ -64,7 +64,7 @@ pub(crate) trait Kernel {
         0
     }
 
-    /// Completes, with `more`, whenever `fd` gets something to read. False: the kernel cannot do that.
+    /// Completes, with `more`, whenever `fd` becomes readable. False: this kernel cannot watch a descriptor.
     fn watch(&mut self, _fd: RawFd, _token: Token) -> bool {
         false
     }

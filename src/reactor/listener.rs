@@ -1,4 +1,4 @@
-//! Listening sockets, and what is set on a socket accepted from them.
+//! Listening sockets, and the options of the sockets that are accepted from them.
 //!
 //! Owns: the meaning of the directives `bind`, `port`, `tcp-backlog`, `socket-mark-id`, `unixsocket`, `unixsocketperm` and
 //! `tcp-keepalive` of Redis 7.0, with Redis's words for what goes wrong. Refuses to know: who accepts.
@@ -40,7 +40,7 @@ pub(crate) struct ListenOptions<'a> {
 #[derive(Debug)]
 pub(crate) struct Listener {
     socket: OwnedFd,
-    /// The path, if it is a Unix socket.
+    /// The path of a Unix socket; `None` for TCP.
     path: Option<PathBuf>,
 }
 
@@ -53,7 +53,7 @@ impl Listener {
         self.socket
     }
 
-    /// The path, if it is a Unix socket.
+    /// The path of a Unix socket; `None` for TCP.
     pub(crate) fn path(&self) -> Option<&Path> {
         self.path.as_deref()
     }
@@ -197,7 +197,7 @@ fn backlog_of(backlog: u32) -> i32 {
     i32::try_from(backlog).unwrap_or(i32::MAX)
 }
 
-/// As in Redis, a colon makes it IPv6, anything else is IPv4, names included.
+/// As in Redis, an address with a colon is IPv6, and any other address or name is IPv4.
 fn resolve(address: &str, port: u16) -> Result<SocketAddr, BindFailure> {
     match address {
         "*" => return Ok((Ipv4Addr::UNSPECIFIED, port).into()),

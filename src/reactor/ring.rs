@@ -122,7 +122,7 @@ pub(crate) struct Ring {
     flights: ManuallyDrop<Slab<Flight>>,
     /// The token of the last [`Ring::recv`] on each open socket, which may still be armed.
     receives: hashbrown::HashMap<RawFd, Token>,
-    /// What the kernel reads the eventfd's counter into.
+    /// The buffer into which the kernel reads the eventfd's counter.
     wake_counter: ManuallyDrop<Box<[u8; 8]>>,
     /// Operations whose last completion is still to come.
     armed: usize,
@@ -230,8 +230,8 @@ impl Ring {
         self.arm(entry.user_data(user_data(kind::FLIGHT, index as u32)));
     }
 
-    /// Sends all of `bytes` but the first `done`, however many steps the socket takes for it; each step completes with `more`, and
-    /// the last gives `bytes` back. One send per socket at a time, since a second could overtake the rest of the first.
+    /// Sends all of `bytes` but the first `done`, in as many steps as the socket needs. Each step completes with `more`, and the
+    /// last gives `bytes` back. One send per socket at a time, since a second could overtake the rest of the first.
     pub(crate) fn send(&mut self, fd: RawFd, bytes: Vec<u8>, done: usize, token: Token) {
         debug_assert!(done < bytes.len());
         let index = self.fly(fd, token, Task::Out { bytes, done, sink: Sink::Socket });
@@ -322,8 +322,7 @@ impl Ring {
     }
 
     /// Closes `fd`, after submitting all that was queued for it. Receives and sends still armed on it end, each with a last
-    /// completion, and what they had not sent is lost. The ring does not use this number again on behalf of the closed
-    /// socket.
+    /// completion, and their unsent bytes are lost. The ring does not use this number again on behalf of the closed socket.
     pub(crate) fn close(&mut self, fd: RawFd) {
         // To cancel by descriptor, the kernel would look at the operations of all connections.
         let flights = self.flights.iter_mut().filter(|(_, flight)| flight.fd == fd).map(|(index, flight)| {
@@ -436,7 +435,7 @@ impl Ring {
         self.pool.bytes(received)
     }
 
-    /// Gives a buffer back; the kernel learns of it, with all others of this turn, at the next submit.
+    /// Gives a buffer back. The next submit returns all buffers of this turn to the kernel together.
     pub(crate) fn recycle(&mut self, received: Received) {
         self.pool.recycle(received);
     }

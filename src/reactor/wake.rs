@@ -3,7 +3,7 @@
 //! Owns: the eventfd through which any thread wakes a core, and the descriptor through which another ring wakes it directly.
 //! Refuses to know: whether the core sleeps. Waking a core that is already awake wastes 20 to 30 µs on both sides.
 //!
-//! A wake only ends the sleep: it carries nothing, and several may count as one.
+//! A wake only ends the sleep: it carries no data, and several wakes may count as one.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};

@@ -1,8 +1,8 @@
-//! What an audit line shows of a command's arguments: only what the command's definition explains.
+//! Chooses the arguments of a command that an audit line shows: only the arguments that the command's definition explains.
 //!
-//! That is its keywords, the names of directives, and the arguments that say what the command is about, such as a user or an index.
-//! The last kind is the client's text. It is shown only if the command has accepted it, because a refused word may be a misplaced
-//! password. Any other argument appears as `?`.
+//! These are keywords, the names of directives, and the command's subjects, such as a user or an index. A subject is the client's
+//! text. It is shown only if the command has accepted it, because a refused word may be a misplaced password. Any other argument
+//! appears as `?`.
 
 use super::scope::words_of_name;
 use kvconfig::Directive;
@@ -39,7 +39,7 @@ const DIRECTIVE: &str = "parameter";
 /// The ACL rules that give or take a password, or its hash, begin with one of these.
 const PASSWORD_RULES: &[u8] = b"><#!";
 
-/// What could end a field or a line, or pass for another field.
+/// The characters that could end a field or a line, or make text pass for another field.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'\'').add(b'\\').add(b'=').add(b'%');
 
 pub(super) struct Arguments {
@@ -48,7 +48,7 @@ pub(super) struct Arguments {
 }
 
 enum Word {
-    /// As the definition or the table of directives spells it.
+    /// A word in the spelling of the definition or of the table of directives.
     Known(&'static str),
     /// The client's text, encoded.
     Subject(String),
@@ -93,7 +93,7 @@ impl Arguments {
 }
 
 impl Word {
-    /// `name`: that of the argument in the definition, if it is certain.
+    /// `name`: the argument's name in the definition; `None` if that is not certain.
     fn of(name: Option<&str>, text: &[u8]) -> Word {
         match (name, text.first()) {
             (Some(DIRECTIVE), _) => Directive::find(text).map_or(Word::Hidden, |directive| Word::Known(directive.name)),
@@ -105,8 +105,8 @@ impl Word {
     }
 }
 
-/// Lists the names of the arguments that have fixed positions. Of two forms with two words each it takes the first.
-/// False: the positions of further arguments are not certain.
+/// Lists the names of the arguments that have fixed positions. If two forms have two words each, the first form counts. False:
+/// the positions of further arguments are not certain.
 fn list_positions(args: &[Arg], names: &mut Vec<&'static str>) -> bool {
     for arg in args {
         let start = names.len();

@@ -1,4 +1,4 @@
-//! Bounds the number of audit lines in a minute, and counts those that it drops.
+//! Bounds the number of audit lines in a minute, and counts the dropped lines.
 //!
 //! Each kind of line has a budget of its own, so no flood of refusals hides a command that has run. When a budget is spent, the first
 //! line of each user and command still passes, up to as many lines again. So a flood of one command does not hide another.

@@ -1,8 +1,8 @@
 //! The audit lines: who has run an administrative or destructive command, and whose login was refused.
 //!
-//! [`scope`] says which commands get a line, [`arguments`] what it may show of them, and [`limiter`] how many lines there may be.
-//! A [`Record`] is made before a command runs, because the command may delete its user, close its connection or switch the lines
-//! off. Commands of the primary and of files get none.
+//! [`scope`] says which commands get a line, [`arguments`] which arguments the line may show, and [`limiter`] how many lines
+//! there may be. A [`Record`] is made before a command runs, because the command may delete its user, close its connection or
+//! switch the lines off. Commands of the primary and of files get none.
 
 mod arguments;
 mod limiter;
@@ -36,7 +36,7 @@ pub(crate) struct Audit(Mutex<Limiter>);
 
 /// The line of one command, but for its result.
 pub(crate) struct Record {
-    /// That of before the command.
+    /// The configuration from before the command.
     config: Arc<Config>,
     session: Session,
     /// `None`: the client has not logged in, or its user is gone.
@@ -154,7 +154,8 @@ impl Record {
     }
 }
 
-/// Writes the line of a refused login. It names the user only if there is one: a client may have sent a password in its place.
+/// Writes the line of a refused login. The line names the user only if that user exists: a client may have sent a password
+/// instead of a name.
 #[cold]
 pub(crate) fn refused_login(view: &CoreView, connection: &Connection, refusal: RefusedLogin<'_>) {
     let (command, user, result, reason) = match refusal {
@@ -176,7 +177,7 @@ pub(crate) fn refused_login(view: &CoreView, connection: &Connection, refusal: R
 }
 
 impl Audit {
-    /// The lines that were written and those that were dropped, since the start.
+    /// The numbers of written and of dropped lines, since the start.
     pub(crate) fn counts(&self) -> (u64, u64) {
         self.limiter().counts()
     }

@@ -18,7 +18,7 @@ use kvshard::keyspace::dictionaries::{Codec, Sample};
 use kvshard::keyspace::walk::Walk;
 use std::time::Duration;
 
-/// Walks are this far apart for each key, so that those that find nothing take about 1 % of a core.
+/// The pause between two walks, for each key of the shard. Walks that find nothing then take about 1 % of a core.
 pub(super) const REST_NANOS_PER_KEY: u64 = 3000;
 /// The time between the walks that make values plain after compression was switched off.
 const UNDO_REST_MS: u64 = 1000;

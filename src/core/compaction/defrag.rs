@@ -38,7 +38,7 @@ const RETRY_MS_MAX: u64 = 600_000;
 /// Fragmentation beyond `maxmemory`, in percent of it, at which a cycle must keep up with the writes: the host may have little more.
 const PRESSING_PERCENT: u64 = 4;
 
-/// What the cores share.
+/// The state of defragmentation that all cores share.
 #[derive(Default)]
 pub(crate) struct Cycles {
     /// The share of its time that each core may take, percent. 0: no cycle is under way.
@@ -57,7 +57,7 @@ pub(crate) struct Cycles {
 /// Keeps blocks that cannot move from causing one cycle after the other.
 #[derive(Default)]
 struct Backoff {
-    /// Bytes of slabs that the last cycle has marked, and that it has left.
+    /// Bytes of the slabs that the last cycle has marked, and bytes of the slabs that it has failed to empty.
     marked: usize,
     pinned: usize,
     ended_ms: SteadyMs,
@@ -181,7 +181,7 @@ impl Defragmenter {
         let cycles = &view.node().defrag;
         let Ok(mut backoff) = cycles.backoff.try_lock() else { return };
         let effort = effort(view.config(), backoff.gain(slabs::usage().reclaimable, view.steady()) as u64, memory::counted());
-        // A cycle frees most at its end, so it does not slow down before.
+        // A cycle frees most of its memory at its end, so the cycle does not slow down before then.
         let before = cycles.effort.load(Relaxed);
         cycles.effort.store(before.min(3 * view.config().active_defrag_cycle_max).max(effort), Relaxed);
         cycles.running.note(before.max(effort) > 0, || view.node().uptime_micros());

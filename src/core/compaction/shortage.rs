@@ -30,7 +30,7 @@ const GOOD_PART: u64 = 32;
 const BARREN_PART: u64 = 512;
 /// Values in use may take this part of the memory in their plain form.
 const WARM_PART: u64 = 8;
-/// A rest lasts until one key has been evicted for so many of the stretch.
+/// A rest lasts until one key has been evicted for every this many keys of the stretch.
 const KEYS_PER_EVICTION: u64 = 64;
 const REST_NANOS_MIN: u64 = 20_000_000;
 const DOUBLINGS_MAX: u32 = 7;
@@ -58,7 +58,7 @@ pub(crate) fn can_make_room(view: &CoreView) -> bool {
 /// One core's part.
 #[derive(Default)]
 pub(super) struct Shortage {
-    /// What the present stretch has found.
+    /// The findings of the present stretch.
     pub survey: Survey,
     next_look_nanos: u64,
     /// The bytes that counted at the last look, up to the limit.
@@ -109,7 +109,7 @@ impl Shortage {
         }
     }
 
-    /// Tells the other cores what to expect of this one.
+    /// Tells the other cores above which memory use this core expects to free memory by compression.
     #[inline]
     pub(super) fn publish(&self, view: &CoreView, shard: &Shard) {
         let above = if shard.may_compress() { self.good_above } else { u64::MAX };

@@ -15,7 +15,7 @@ const CLOSE_LOOK_MS: i64 = 2;
 /// The longest that writers wait at a time.
 const HOLD_MS: i64 = 200;
 
-/// What the cores share.
+/// The state of this budget that all cores share.
 #[derive(Default)]
 pub(crate) struct Waste {
     checked_ms: AtomicSteadyMs,
@@ -28,7 +28,7 @@ struct Look {
     at_ms: SteadyMs,
     /// The resident bytes when the waste was last within its budget or writers last waited, or the least since then.
     tolerated: u64,
-    /// The bytes of data. While they stay, growth is no writer's doing.
+    /// The bytes of data. While this number stays the same, writers are not the cause of the process's growth.
     counted: u64,
 }
 

@@ -1,4 +1,4 @@
-//! A core's census of its keys. Each request takes the walk further, so nothing runs while nobody asks.
+//! A core's census of its keys. Each request takes the walk further, so the census costs nothing between requests.
 
 use crate::observe::clock::SteadyMs;
 use kvheap::Account;
@@ -13,7 +13,7 @@ const KEPT_MS: i64 = 60_000;
 #[derive(Default)]
 pub(crate) struct RollingCensus {
     walk: Option<CensusWalk>,
-    /// The result of the last walk that has ended. It stands until the next one ends.
+    /// The result of the last complete walk, which is reported until the next walk ends.
     complete: Option<Census>,
     /// The node's switches of layout, which give the shard other keys, and its keys when the latest walk began.
     switches: u64,

@@ -32,7 +32,7 @@ pub(crate) struct Sampler {
     countdown: i64,
     gap: u64,
     random: Random,
-    /// The present period: its beginning, the commands that its samples stand for, and what they have shown.
+    /// The present period: its beginning, the commands that its samples stand for, and the findings of those samples.
     began_ms: SteadyMs,
     sampled_commands: u64,
     histogram: Box<[u32; BUCKETS]>,
@@ -62,7 +62,7 @@ impl Sampler {
         }
     }
 
-    /// Counts a command. True: [`Sampler::inspect`] wants it.
+    /// Counts a command. True: the caller should pass the command to [`Sampler::inspect`].
     #[inline]
     pub(crate) fn count_down(&mut self) -> bool {
         self.countdown -= 1;
@@ -94,7 +94,7 @@ impl Sampler {
         self.activity.last_spanning = Some(command.spec.name);
     }
 
-    /// What the users have done in the period that is about to end.
+    /// Takes the users' activity in the period that is about to end.
     pub(crate) fn note_users(&mut self, users: TopUsers) {
         self.activity.users = users;
     }

@@ -26,7 +26,7 @@ pub(crate) struct Interval {
     pub activity: Activity,
 }
 
-/// What has happened in some time, on one core or on all.
+/// The activity of one core, or of all cores, in a span of time.
 #[derive(Clone, Default)]
 pub(crate) struct Activity {
     pub counts: Counts,
@@ -73,14 +73,14 @@ pub(crate) struct SlowCall {
     /// A script's text, digest or name; another command's first key.
     pub subject: Option<ShortName>,
     pub nanos: u64,
-    /// When it ended, milliseconds since 1970.
+    /// When the command ended, milliseconds since 1970.
     pub at_ms: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CallKind {
     Script,
-    /// It takes a constant time, and had a short request and reply.
+    /// The command takes a constant time, and had a short request and reply.
     Trivial,
     Other,
 }
@@ -124,7 +124,8 @@ impl Timeline {
         self.last_spanning
     }
 
-    /// A core whose time is a little behind adds to the last interval. If the clock is set back, the intervals ahead of it go.
+    /// A core whose time is a little behind adds to the last interval. If the clock is set back, the intervals that now lie in
+    /// the future are dropped.
     fn present(&mut self, now: i64) -> &mut Interval {
         let began_ms = now - now.rem_euclid(INTERVAL_MS);
         let is_present = |last: &Interval| (began_ms..=began_ms + INTERVAL_MS).contains(&last.began_ms);

@@ -1,7 +1,7 @@
 //! The most used keys among a core's samples, in a table of a fixed size (Space-Saving, by Metwally, Agrawal and El Abbadi).
 //!
-//! A new key takes the place and the rank of the lowest one. So a key with more than a 64th of all uses is never missed, and no
-//! key's own count is too high.
+//! A new key replaces the key with the lowest rank, and inherits that rank. So a key with more than a 64th of all uses is never
+//! missed, and no key's own count is too high.
 
 use crate::observe::clock::SteadyMs;
 use kvshard::keyspace::census::ShortName;
@@ -12,7 +12,7 @@ const KEYS_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct TopKeys {
     keys: Vec<TopKey>,
-    /// The uses of all keys, also of those that are not kept.
+    /// The uses of all keys, including the keys that are not in the table.
     uses: u64,
     /// Milliseconds since 1970.
     began_ms: SteadyMs,
@@ -24,7 +24,7 @@ pub(crate) struct TopKey {
     pub slot: SlotId,
     /// The last sample's.
     pub command: &'static str,
-    /// Its samples, and the uses that they stand for.
+    /// The key's samples, and the uses that they stand for.
     pub samples: u64,
     pub uses: u64,
     rank: u64,

@@ -1,4 +1,4 @@
-//! The users that have done the most in some time, by several measures, beside what all users have done.
+//! The most active users in a span of time, by several measures, and the totals of all users.
 
 use crate::acl::{UserId, Users};
 use crate::core::usage::{Usage, UsageByUser};
@@ -15,7 +15,7 @@ pub(crate) enum Measure {
     /// Bytes in both directions.
     Traffic,
     Errors,
-    /// Bytes by which the data has grown, and those of them that came while the memory was full.
+    /// Bytes by which the data has grown, and the part of those bytes that came while the memory was full.
     Growth,
     Displacing,
 }
@@ -77,7 +77,7 @@ impl TopUsers {
         self.users.iter().map(|(name, amounts)| (*name, amounts.0[measure as usize])).max_by_key(|(_, amount)| *amount)
     }
 
-    /// At least what the user has done. For one that is not kept, that is all that the kept ones leave over.
+    /// An upper bound of a user's amount. For a user that is not kept, the bound is the total less the amounts of the kept users.
     pub(crate) fn at_most(&self, user: ShortName, measure: Measure) -> u64 {
         let amount = |(_, amounts): &(ShortName, Amounts)| amounts.0[measure as usize];
         let rest = || self.of_all(measure).saturating_sub(self.users.iter().map(amount).sum());
@@ -89,7 +89,7 @@ impl TopUsers {
     }
 }
 
-/// Keeps those that are among the greatest by some measure.
+/// Keeps the users that are among the greatest by some measure.
 fn keep_greatest<T: Ord + Copy>(users: &mut Vec<(T, Amounts)>) {
     if users.len() <= USERS_MAX {
         return;

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 #[derive(Default)]
 pub(crate) struct Feed {
-    /// The runs of the shard's effects that have ended, and what its further effects belong to.
+    /// The finished runs of the shard's effects, and the rank and kind of the run to which its next effects belong.
     runs: Vec<EffectRun>,
     rank: Rank,
     kind: RunKind,
@@ -25,12 +25,12 @@ pub(crate) struct Feed {
     has_writes: bool,
     /// The parts that have ended with a mark.
     marks_taken: u64,
-    /// A write was overtaken at a marker, and has had no place since.
+    /// At a marker, a write was waiting here while later commands may have overtaken it, and that write has had no place since.
     was_overtaken: bool,
 }
 
 impl Journal {
-    /// Gives the shard's further effects a rank. A shard that is away keeps the rank of the work that has it.
+    /// Gives the shard's further effects a rank. A shard that is away keeps the rank of the transaction that holds it.
     #[inline]
     pub(crate) fn begin_run(&mut self, store: &Store, rank: Rank, kind: RunKind) {
         self.feed.own_rank = rank;
@@ -71,7 +71,7 @@ impl Journal {
         }
     }
 
-    /// Adds effects behind those that are sealed.
+    /// Adds effects to the core's part, behind the effects that are already sealed.
     pub(crate) fn add_effects(&mut self, view: &CoreView, effects: &Effects, runs: &[EffectRun]) {
         if effects.is_empty() {
             return;
@@ -122,8 +122,8 @@ impl Journal {
         }
     }
 
-    /// Sends a message to the peers thread, behind all changes that this core has seen. Whoever holds keys must not wait for an
-    /// answer to it: those changes may wait for the keys.
+    /// Sends a message to the peers thread, behind all changes that this core has seen. A caller that holds keys must not wait
+    /// for the answer: those changes may wait for the keys.
     pub(crate) fn tell_peers(&mut self, view: &CoreView, store: &mut Store, message: ToPeers) {
         self.seal(view, store);
         view.node().replication.begin_to_serve();
@@ -135,7 +135,7 @@ impl Journal {
         }
     }
 
-    /// Has something done behind all changes that this core has seen.
+    /// Has the order act on `notice` after all changes that this core has seen.
     pub(crate) fn add_notice(&mut self, notice: Notice) {
         self.feed.part.notices.push(notice);
     }
@@ -145,8 +145,8 @@ impl Journal {
         self.feed.has_writes = true;
     }
 
-    /// Lets the messages so far pass open cores. The caller holds all shards, and has to post before it releases them. False:
-    /// there are no messages.
+    /// Lets the notices in the core's part pass cores that are open. The caller holds all shards, and has to post before it
+    /// releases them. False: there are no notices.
     pub(crate) fn note_barrier(&mut self) -> bool {
         self.feed.part.is_barrier |= !self.feed.part.notices.is_empty();
         self.feed.part.is_barrier
@@ -167,8 +167,8 @@ impl Journal {
         self.feed.has_writes
     }
 
-    /// The place that this core needs for what it has done since its last marker. `is_overtaken`: a write waits here whose
-    /// successors may have run elsewhere.
+    /// The kind of place that this core needs for its work since its last marker. `is_overtaken`: a write waits on this core
+    /// while its client's later commands may have run on other cores.
     #[inline]
     pub(crate) fn need(&self, store: &Store, is_overtaken: bool) -> PlaceNeed {
         let Feed { part, has_writes, was_overtaken, .. } = &self.feed;

@@ -1,5 +1,5 @@
 //! The way of a core's effects into the [one order](crate::exchange::order) ([`feed`]), and from there into a log ([`windows`]).
-//! The journal also knows what waits for a majority ([`majority`]).
+//! The journal also keeps the output that waits for a majority ([`majority`]).
 
 mod feed;
 pub(crate) mod majority;
@@ -27,7 +27,7 @@ pub(crate) struct Journal {
     is_log_full: bool,
     /// The changes of the core's next part.
     feed: feed::Feed,
-    /// What the order has yet to get: parts with their places, and windows.
+    /// The parts, each with its place, and the logged windows that the next `deliver` hands to the order.
     parts: Vec<(u64, PlacePart)>,
     appended: Vec<Appended>,
     /// Empty, and kept for its memory.
@@ -51,7 +51,7 @@ impl Journal {
         !self.has_unplaced_writes() && view.node().order.are_writes_appended()
     }
 
-    /// Places a primary's mark, with the checkpoint if the log has exactly its share of the stream's first `feeds` windows.
+    /// Sets a primary's mark, with the checkpoint if the log has exactly its share of the stream's first `feeds` windows.
     pub(crate) fn mark_if_quiet(
         &mut self,
         view: &CoreView,
@@ -68,13 +68,14 @@ impl Journal {
         self.mark_log(view, mark, is_quiet.then_some(checkpoint));
     }
 
-    /// Places a mark at the current end of this core's log.
+    /// Sets a mark at the current end of this core's log.
     pub(crate) fn mark_log(&mut self, view: &CoreView, mark: &Arc<Mark>, checkpoint: Option<Checkpoint>) {
         if let Some(checkpoint) = checkpoint {
             self.log.append_checkpoint(checkpoint);
         }
         self.log.mark(mark);
-        // Count synced marks first: a thread that sees the mark placed on all cores must also see where it is already on disk.
+        // Count synced marks first: a thread that sees the mark set on all cores must also see on which cores it is already on
+        // disk.
         self.count_synced_marks(view);
         if mark.place() {
             view.node().replication.mailbox().tell_on(view.id(), ToPeers::Marked);

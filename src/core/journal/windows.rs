@@ -1,4 +1,5 @@
-//! A core's exchange with the [order](crate::exchange::order): it delivers its parts, and encodes and logs the windows that these complete.
+//! A core's exchange with the [order](crate::exchange::order). The core delivers its parts of places, and encodes and logs the
+//! windows that those parts complete.
 
 use super::Journal;
 use crate::core::view::CoreView;
@@ -11,7 +12,7 @@ use kvshard::ShardId;
 use std::sync::atomic::Ordering;
 
 impl Journal {
-    /// Whether the order has yet to hear of something, or has a task for this core.
+    /// Whether this core has parts or windows to deliver to the order, or the order has a task for this core.
     #[inline]
     pub(crate) fn has_news(&self, view: &CoreView) -> bool {
         !self.parts.is_empty()
@@ -57,7 +58,8 @@ impl Journal {
         self.appended.push(Appended { id, for_replicas, log_end: self.log.end() });
     }
 
-    /// Logs a window, and returns what replicas get of it. Those are the same bytes, unless only one of the two gets some effect.
+    /// Logs a window, and returns its bytes for the replicas. The log and the replicas get the same bytes, unless some effect is
+    /// hidden from only one of them.
     fn append(&mut self, view: &CoreView, all: &[RankedEffects], opening: Option<Opening>) -> Vec<Encoded> {
         let for_replicas = merge_without(all, |hidden| hidden.from_replicas);
         if let Some(opening) = opening {
@@ -73,7 +75,7 @@ impl Journal {
         for_replicas
     }
 
-    /// At shutdown: notes in the segment that it has all its windows.
+    /// At shutdown: notes in the segment that none of this core's windows is missing.
     pub(crate) fn close_log(&mut self, view: &CoreView) {
         if let Some(number) = view.node().order.last_number(view.id()).filter(|_| view.node().cores > 1) {
             self.log.note_whole_to(number);

@@ -9,7 +9,7 @@ pub(crate) struct Closing {
     handover: Option<Box<SyncRequest>>,
 }
 
-/// A connection only advances: output that was given up is not flushed any more, so nothing may wait for it.
+/// The stage only advances: output that was given up is not flushed any more, so the connection must not wait for that output.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     #[default]

@@ -4,7 +4,7 @@ use kvheap::Account;
 use kvprotocol::Parser;
 use kvshard::command::SHARED_SLACK;
 
-/// An argument of which so many bytes are still missing is read into a buffer of its own size, in which it can stay.
+/// An argument of which at least this many bytes are still missing is read into a buffer of its own size, in which it can stay.
 const LONG_ARGUMENT: usize = if cfg!(test) { 32 } else { 32 << 10 };
 
 #[derive(Default)]
@@ -15,7 +15,7 @@ pub(crate) struct Input {
     start: usize,
     /// A long argument has begun, and is not received further until there is memory for it.
     awaits_buffer: bool,
-    /// `buffer` was made for a request with a long argument, which is complete at this length. 0: it was not.
+    /// `buffer` was made for a request with a long argument, which is complete at this length. 0: `buffer` is an ordinary one.
     long_end: usize,
     /// The latest request had a long argument, so the next one may have one too.
     sends_long: bool,
@@ -201,7 +201,7 @@ impl Input {
         self.buffer.len() < self.long_end
     }
 
-    /// Lets the one command in the buffer keep it.
+    /// Lets the one command in the buffer keep the buffer.
     #[inline]
     pub(crate) fn mark_long(&mut self) {
         self.long_end = self.buffer.len();

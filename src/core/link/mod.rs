@@ -40,7 +40,7 @@ pub(crate) struct Link {
 /// The TLS of a client's connection.
 pub(crate) struct Tls {
     pub session: Box<crate::tls::Session>,
-    /// Input that waits for its turn in the handshake, and whether the client has closed the socket behind it.
+    /// Input that waits in the queue of handshakes, and whether the client has closed the socket after sending that input.
     pub waiting: Vec<u8>,
     pub is_at_end: bool,
     /// The error with which the client is sent away as soon as it can read one.

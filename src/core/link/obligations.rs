@@ -1,4 +1,5 @@
-//! What a connection's unsent replies depend on: the Sentinels' lease, a majority of the members, a disk that works.
+//! The conditions on which a connection's unsent replies depend: the Sentinels' lease, a majority of the members, a disk that
+//! works.
 
 use super::Output;
 use crate::exchange::uncommitted::KeyBucket;
@@ -11,7 +12,8 @@ const SHOWN_KEYS_MAX: usize = 1024;
 pub(crate) struct Obligations {
     /// With `sentinel-fencing`: replies to writes may be pending, and must not be sent once the lease has expired.
     owes_writes: bool,
-    /// The same for scripts, if any has written since this time (by `Node::steady_ms`), when the first of them was admitted.
+    /// Like `owes_writes`, for replies to scripts. They need the lease if any script has written since this time (by
+    /// `Node::steady_ms`), at which the first of them was admitted.
     owes_scripts_since_ms: Option<i64>,
     /// A command that may write has begun, and not all replies have left since. Other clients do not wait for a failing disk.
     may_have_written: bool,
@@ -20,7 +22,7 @@ pub(crate) struct Obligations {
     /// The keys that those replies show, unless they may show any.
     shown_keys: Vec<KeyBucket>,
     shows_any_key: bool,
-    /// The client has had this node as the leader of a majority, so it expects no stale reads.
+    /// This node has served the client as the leader of a majority, so the client expects no stale reads.
     was_served: bool,
 }
 
@@ -56,7 +58,8 @@ impl Obligations {
         self.may_have_written
     }
 
-    /// Makes the replies wait for a majority, in this tenure unless they belong to an older one. `keys`: what the next one shows; `None`: any.
+    /// Makes the replies wait for a majority, in this tenure unless they belong to an older one. `keys`: the keys that the next
+    /// reply shows; `None`: any key.
     #[inline]
     pub(crate) fn owe_commit(&mut self, tenure: Tenure, keys: Option<&[KeyBucket]>) {
         self.tenure.get_or_insert(tenure);

@@ -1,4 +1,4 @@
-//! What keeps a connection on a core; see [`affinity`](crate::core::affinity).
+//! The reasons that keep a connection on a core; see [`affinity`](crate::core::affinity).
 
 use crate::observe::clock::SteadyMs;
 

@@ -1,8 +1,9 @@
 //! A *tail* is a connection's last commands, if they only read and have gone to the shards while memory is limited.
 //!
-//! Nobody knows beforehand how long their replies are. So a shard *withholds* its further reads once it has enough replies for the client.
-//! The replies of all later reads are then discarded, as they would show an earlier state. The tail's requests stay in the connection's
-//! input, and nothing follows them until they are back. Those without a reply run again when the client has read the others.
+//! The length of their replies is not known beforehand. So a shard *withholds* its further reads once it has enough replies for
+//! the client. The replies of all later reads are then discarded, as they would show an earlier state. The tail's requests stay
+//! in the connection's input, and no later command starts until the shards have answered them. The requests without a reply run
+//! again when the client has read the other replies.
 
 use super::Link;
 use crate::core::reorder::ReplySeq;
@@ -10,7 +11,7 @@ use kvprotocol::{Limits, Parsed, Parser};
 use kvshard::Args;
 
 pub(super) struct Tail {
-    /// That of the first reply.
+    /// The sequence number of the tail's first reply.
     first: ReplySeq,
     /// The length of the requests, with which the pending input begins.
     bytes: usize,
@@ -30,21 +31,22 @@ impl Link {
         self.tail.get_or_insert_with(|| Box::new(Tail { first, bytes: 0, withheld: Vec::new() }));
     }
 
-    /// The tail has got all its commands, whose requests have so many bytes.
+    /// Ends the tail. `bytes`: the length of all its requests.
     pub(crate) fn end_tail(&mut self, bytes: usize) {
         self.tail.as_mut().expect("it has begun").bytes = bytes;
     }
 
-    /// A shard has withheld the command whose reply has this place.
+    /// A shard has withheld the command whose reply has the sequence number `seq`.
     #[cold]
-    pub(crate) fn withhold(&mut self, place: ReplySeq) {
+    pub(crate) fn withhold(&mut self, seq: ReplySeq) {
         let tail = self.tail.as_mut().expect("a tail lasts until its commands are back");
-        let position = place.wrapping_sub(tail.first);
+        let position = seq.wrapping_sub(tail.first);
         tail.withheld.push(position);
-        self.output.discard_from(place, position);
+        self.output.discard_from(seq, position);
     }
 
-    /// Removes the answered commands of a tail that is back from the input. `discarded` gets those that have run in vain.
+    /// Once the shards have answered a tail, removes its answered commands from the input. `discarded` gets each command that has
+    /// run but whose reply was discarded.
     pub(crate) fn pass_tail(&mut self, mut discarded: impl FnMut(Args<'_>)) {
         let Some(mut tail) = self.tail.take() else { return };
         self.output.end_discarding();

@@ -120,7 +120,7 @@ fn a_segment_is_settled_only_when_all_before_it_are_synced() {
 }
 
 #[test]
-fn a_failure_is_tried_again_from_the_same_place() {
+fn a_failure_is_tried_again_from_the_same_offset() {
     let policy = AppendFsync::Always;
     let mut log = Log::default();
     log.switch(Some(segment(1)), false);

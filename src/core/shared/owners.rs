@@ -39,7 +39,7 @@ impl Configuration {
         Configuration { newest: Mutex::new(Arc::new(config)), file, relisten: OnceLock::new(), follower: OnceLock::new() }
     }
 
-    /// Whoever changes it must notify the cores.
+    /// A caller that changes the configuration must notify the cores.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Arc<Config>> {
         lock(&self.newest)
     }
@@ -96,17 +96,17 @@ impl AccessControl {
     }
 }
 
-/// What a core has to know of the clients of all cores.
+/// The facts about the clients of all cores that each core needs.
 #[derive(Default)]
 pub(crate) struct Clients {
     last_id: CachePadded<AtomicU64>,
-    /// Those with MONITOR, and with CLIENT TRACKING.
+    /// The number of clients with MONITOR, and with CLIENT TRACKING.
     pub monitors: Gauge,
     pub tracking: Gauge,
-    /// Those with [`Special::SURPLUS`], and with [`Special::PEER`].
+    /// The number of clients with [`Special::SURPLUS`], and with [`Special::PEER`].
     pub surplus: Gauge,
     pub peers: Gauge,
-    /// Those whose scripts may link keys, and are under way or about to begin.
+    /// The number of clients whose scripts may link keys, and are under way or about to begin.
     pub linking_scripts: CachePadded<Gauge>,
     /// Until when no further one begins, because a command waits for them; by [`Node::steady_ms`](super::Node::steady_ms).
     pub links_awaited_ms: AtomicI64,
@@ -137,7 +137,7 @@ impl Clients {
     }
 }
 
-/// What INFO says of the process.
+/// The facts about the process that INFO reports.
 pub(crate) struct Process {
     run_id: String,
     /// By [`clock::since_boot`].
@@ -172,7 +172,7 @@ impl Process {
     }
 }
 
-/// What the cores' profilers share.
+/// The state that the cores' profilers share.
 #[derive(Default)]
 pub(crate) struct Diagnostics {
     next_log_ids: CachePadded<[AtomicU64; REASONS]>,

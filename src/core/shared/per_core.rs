@@ -1,4 +1,4 @@
-//! What each core publishes for the others.
+//! The state that each core publishes for the other cores.
 
 use crate::observe::clock::{AtomicSteadyMs, SteadyMs};
 use crate::observe::watchdog::Heartbeat;
@@ -21,7 +21,7 @@ pub(crate) struct PerCore {
     /// One more than the epoch of linked keys by which the core has routed commands that it has not posted yet; 0: none.
     pub unposted_epoch: AtomicU64,
     pub subscriptions: AtomicUsize,
-    /// Those of them that may get keyspace events.
+    /// The number of this core's subscriptions that may get keyspace events.
     pub event_subscriptions: AtomicUsize,
     /// With `sentinel-fencing`: when a script that had written last ended on this core, by [`Node::steady_ms`](super::Node::steady_ms).
     pub script_write_ms: AtomicI64,
@@ -30,7 +30,7 @@ pub(crate) struct PerCore {
     pub tracking_clients: AtomicUsize,
     /// Batches of keyspace events sent to the core so far; see [`subscribers`](crate::core::subscribers).
     pub events_sent: AtomicU64,
-    /// Changes since the start. Every write adds to it, so other cores must not read anything else in its cache line.
+    /// Changes since the start. Every write adds to this counter, so other cores must not read anything else in its cache line.
     pub dirty: CachePadded<AtomicU64>,
     /// Keys, as of the last tenth of a second.
     pub keys: AtomicUsize,
@@ -46,7 +46,7 @@ pub(crate) struct PerCore {
     pub candidate_score: AtomicU64,
     /// Memory that this core was asked to free, bytes.
     pub asked_bytes: AtomicU64,
-    /// The core expects to free memory by compression once more than so many bytes count against `maxmemory`.
+    /// The core expects to free memory by compression once more than this many bytes count against `maxmemory`.
     pub compresses_above: CachePadded<AtomicU64>,
     /// In order: size of the segment, bytes not yet written, fsyncs that delayed writes (`aof_delayed_fsync`), and fsyncs in
     /// flight.
@@ -157,7 +157,8 @@ impl PerCore {
 
     /// Publishes this core's best eviction score and its number of evictable keys.
     pub(crate) fn publish_candidate(&self, score: u64, evictable: usize) {
-        // Every evicting core reads these, so they are written only when they have changed: the number by a sixty-fourth.
+        // Every evicting core reads these values, so this core writes them only when they have changed, and the number only when
+        // it has changed by a sixty-fourth.
         if self.candidate_score.load(Ordering::Relaxed) != score {
             self.candidate_score.store(score, Ordering::Relaxed);
         }

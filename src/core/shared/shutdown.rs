@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard};
 /// (`requested`).
 #[derive(Default)]
 pub(crate) struct Shutdown {
-    /// The node is a Sentinel beside a node with data: the process outlives it. Set at the start.
+    /// The node is a Sentinel beside a node with data, so the process goes on when the Sentinel shuts down. Set at the start.
     pub spares_process: bool,
     requested: AtomicBool,
     wanted: AtomicBool,
@@ -128,7 +128,7 @@ impl Shutdown {
         self.quiet.load(Ordering::SeqCst)
     }
 
-    /// Forgets the shutdown. `also` runs before another one can begin. Returns the clients that have asked for it.
+    /// Forgets the shutdown. `also` runs before another shutdown can begin. Returns the clients that have asked for it.
     pub(super) fn call_off(&self, also: impl FnOnce()) -> Vec<Asker> {
         let mut pending = self.pending();
         self.wanted.store(false, Ordering::SeqCst);

@@ -34,7 +34,7 @@ pub(crate) struct Audit {
     /// The number of the audit under way; 0: there is none.
     number: AtomicU64,
     count: Mutex<Count>,
-    /// The size of the data up to which the tier is exhausted; 0: it is not.
+    /// The size of the data up to which the tier is exhausted; 0: the tier is not exhausted.
     exhausted_up_to: AtomicU64,
 }
 
@@ -72,7 +72,7 @@ impl Audit {
         }
     }
 
-    /// The cores on which it depends whether the tier makes room.
+    /// The cores that may still make room by storing values in the tier.
     pub(crate) fn awaited_cores(&self) -> Vec<ShardId> {
         match self.under_way() {
             Some(_) => self.count().awaited.clone(),

@@ -27,7 +27,7 @@ pub(crate) const THREADS: usize = 16;
 const FILES_MAX: usize = 1024;
 /// The log has at most one line about failed transfers in this time.
 const WARNING_PAUSE: Duration = Duration::from_secs(10);
-/// Of the buffers' addresses, as O_DIRECT needs it.
+/// The alignment of the buffers' addresses that O_DIRECT needs.
 pub(crate) const ALIGNMENT: usize = 4096;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -47,12 +47,12 @@ pub(crate) struct TierFile {
 /// Counters since the start or the last CONFIG RESETSTAT.
 #[derive(Clone)]
 pub(crate) struct TransferFigures {
-    /// Reads of values, their time, and those of them for which a core has blocked.
+    /// The reads of values, their total time, and the number of reads for which a core has blocked.
     pub reads: u64,
     pub read_nanos: u64,
     pub read_histogram: [u32; BUCKETS],
     pub blocking_reads: u64,
-    /// With those of compactions.
+    /// Bytes read, including the reads of compactions.
     pub read_bytes: u64,
     pub written_bytes: u64,
     pub read_errors: u64,
@@ -162,7 +162,8 @@ impl TierFile {
         }
     }
 
-    /// Gives a transfer the result of its piece. Returns it if it has to go on. `core`: `None` if the caller has blocked.
+    /// Gives a transfer the result of its piece. Returns the transfer if it has further pieces. `core`: `None` if the caller has
+    /// blocked.
     #[must_use]
     pub(crate) fn advance(
         &self,
@@ -260,7 +261,7 @@ impl Default for TransferFigures {
     }
 }
 
-/// The alignment of offsets and lengths that O_DIRECT needs for a file. Linux tells it from 6.1 on.
+/// The alignment of offsets and lengths that O_DIRECT needs for a file. Linux reports that alignment from 6.1 on.
 fn block_bytes_of(file: &File) -> usize {
     let told = statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN).map_or(0, |status| status.stx_dio_offset_align);
     (told as usize).next_power_of_two().max(BLOCK_BYTES_MIN)
@@ -285,7 +286,8 @@ fn read_back(file: &File, block_bytes: usize) -> io::Result<()> {
     file.set_len(0)
 }
 
-/// A new, locked file. That of a node which has crashed is replaced and not reused, as others may have it open.
+/// Creates and locks a new file. The file of a node that has crashed is replaced and not reused, because other processes may have
+/// it open.
 fn create_unless_used(path: &Path) -> io::Result<Option<File>> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     if let Ok(former) = File::options().read(true).custom_flags(flags).open(path)

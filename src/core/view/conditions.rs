@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 
 /// Bytes of the replication stream that may be queued for the peers executor before writes are paused.
 const QUEUED_STREAM_MAX: usize = 32 << 20;
-/// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then they wait.
+/// Clients get -LOADING only once loading has taken this long, or has read `BRIEF_LOAD_BYTES`. Until then the clients wait.
 const BRIEF_LOAD_MS: i64 = 1000;
 const BRIEF_LOAD_BYTES: u64 = 2 << 20;
 /// No write starts this close to the end of the lease, so that writes in progress are answered in time.
@@ -30,7 +30,8 @@ pub(crate) const INSTANCE_STATE_CHANGED: Error = Error::Text(STATE_CHANGED);
 pub(crate) struct Conditions {
     /// CLIENT PAUSE is on; `true`: for writes only.
     pub paused: Option<bool>,
-    /// Nobody has asked for the pause: writes only wait for a save, the log, the replication stream or the allocator to catch up.
+    /// No client has asked for the pause: writes only wait for a save, the log, the replication stream or the allocator to catch
+    /// up.
     pub is_throttled: bool,
     /// The shards are about to be merged or split, so no input is read.
     pub is_draining: bool,
@@ -162,7 +163,7 @@ impl CoreView {
             disk_error: self.disk_error(awaits_base),
         };
         self.has_conditions = self.conditions.any();
-        // With a failed disk, a read that removed an expired key would have to wait for it.
+        // With a failed disk, a read that removed an expired key would have to wait for that disk.
         let awaits_disk = self.config.appendfsync == AppendFsync::Always && node.persistence.aof_error().is_some();
         let keeps_expired = self.conditions.is_still() || awaits_disk;
         std::mem::replace(&mut self.settings.keeps_expired, keeps_expired) != keeps_expired
@@ -215,8 +216,8 @@ impl CoreView {
         self.shard_was_busy && self.own_state().is_busy()
     }
 
-    /// Whether a command of this session gets BUSY instead of waiting for the shard. The primary's commands always wait: nobody
-    /// would send them again.
+    /// Whether a command of this session gets BUSY instead of waiting for the shard. The primary's commands always wait: the
+    /// primary would not send them again.
     pub(crate) fn is_refused_as_busy(&self, session: Session) -> bool {
         self.shard_is_busy() && !session.is_loader
     }

@@ -1,5 +1,5 @@
-//! What a core knows of the node, and the time. Every room reads this view; [`Core`](super::Core) brings it up to date, because
-//! the other parts have to follow.
+//! A core's copy of the node's state, and the time. Every room reads this view. [`Core`](super::Core) brings the view up to date,
+//! because the other parts have to follow its changes.
 
 pub(crate) mod conditions;
 mod slots;
@@ -44,7 +44,7 @@ pub(crate) struct CoreView {
     slots: Option<Arc<SlotMap>>,
     /// The map has changed since blocked and subscribed clients were checked against it.
     slots_are_new: bool,
-    /// One item for each command under way that has closed slots. They stay closed in newer maps.
+    /// One item for each command under way that has closed slots. Those slots stay closed in newer maps.
     closed_slots: Vec<Closed>,
     pub time: CoreTime,
 }
@@ -176,7 +176,7 @@ impl CoreView {
         self.hasher.shards() == 1 && self.id == ShardId::FIRST
     }
 
-    /// Those of these slots whose keys this core has.
+    /// The slots among `slots` whose keys this core has.
     pub(crate) fn own_slots(&self, slots: impl Iterator<Item = SlotId>) -> Vec<SlotId> {
         slots.filter(|slot| self.hasher.shard_of(*slot) == self.id).collect()
     }
@@ -214,7 +214,7 @@ impl CoreView {
         (self.config.appendfsync == AppendFsync::Always && self.is_logging()).then(Undurable::default)
     }
 
-    /// What this core publishes for the others.
+    /// The state that this core publishes for the other cores.
     #[inline]
     pub(crate) fn own_state(&self) -> &PerCore {
         &self.node.per_core[self.id]

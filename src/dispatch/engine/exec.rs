@@ -1,4 +1,4 @@
-//! MULTI's queue, EXEC, and the keys that it watches.
+//! MULTI's queue, EXEC, and the keys that a client watches.
 
 use crate::acl::Selected;
 use crate::core::client::{Special, Transaction};

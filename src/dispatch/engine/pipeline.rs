@@ -21,8 +21,8 @@ use kvshard::{Args, Group};
 
 /// Commands that are parsed ahead of the first one's execution.
 pub(crate) const PIPELINE_MAX: usize = 64;
-/// Commands parsed ahead after a script and a stall, on a multi-core node: the next script may stall the connection too, and all
-/// commands after it are then parsed again. So may a search.
+/// The number of commands that a multi-core node parses ahead after a script or a search has stalled the connection. The next one
+/// may stall the connection too, and all commands behind it are then parsed again.
 const SCRIPTS_AHEAD_MIN: usize = 2;
 /// Capacity, in argument positions, that the pipeline's buffers may keep from one cron run to the next.
 const RANGES_KEPT_MAX: usize = 4096;
@@ -48,7 +48,7 @@ pub(crate) struct Pipeline {
     pub(super) was_interrupted: bool,
 }
 
-/// One parsed command: where its bytes and ranges are, and what is known about it.
+/// One parsed command: the positions of its bytes and arguments, and the results of looking it up.
 #[derive(Clone, Copy)]
 pub(crate) struct ParsedCommand {
     pub start: usize,
@@ -67,7 +67,7 @@ impl ParsedCommand {
     }
 }
 
-/// What follows the last whole command of the input.
+/// The state of the input behind the last whole command.
 pub(crate) enum Rest {
     Nothing,
     /// An incomplete request, with the number of bytes that its current argument still needs, if known.
@@ -92,7 +92,7 @@ impl Pipeline {
         }
     }
 
-    /// Parses whole commands from `input[from..]`. Returns where it stopped, and why.
+    /// Parses whole commands from `input[from..]`. Returns the position at which parsing has stopped, and the reason.
     pub(crate) fn parse(
         &mut self,
         view: &CoreView,
@@ -150,7 +150,8 @@ impl Pipeline {
         (at, Rest::Nothing)
     }
 
-    /// Looks up the commands, hashes their keys, and prefetches those that run at once. The others' shards prefetch their own.
+    /// Looks up the commands, hashes their keys, and prefetches the keys of the commands that run at once. Other shards prefetch
+    /// their own keys.
     #[inline]
     pub(crate) fn fetch_ahead(
         &mut self,

@@ -1,5 +1,5 @@
-//! Starts consecutive [plain](Registered::is_plain) commands of a connection in one loop. What depends on the connection and on the node
-//! is decided once for them, and only what depends on a command for each.
+//! Starts consecutive [plain](Registered::is_plain) commands of a connection in one loop. The checks of the connection and of the
+//! node run once for all these commands. Only the checks of a command run for each.
 
 use super::input::TURN_OUTPUT_MAX;
 use super::pipeline::{ParsedCommand, Pipeline};
@@ -19,7 +19,8 @@ use kvshard::{Args, Flags};
 const TAIL_READS_MIN: usize = 4;
 
 impl Engine {
-    /// Starts the parsed commands from `first` on, as long as they are plain and have one route. Returns how many those are.
+    /// Starts the parsed commands from `first` on, as long as they are plain and have one route. Returns the number of started
+    /// commands.
     #[inline]
     pub(super) fn start_run(
         &mut self,
@@ -151,8 +152,9 @@ fn note_started(view: &CoreView, connection: &mut Connection, commands: impl Ite
     }
 }
 
-/// How many of the commands may be sent together, and whether they belong to a tail. The reads at a pipeline's end form one. So do
-/// any reads of a connection whose replies may be long: a write behind them would keep them from being asked for again.
+/// How many of the commands may be sent together, and whether they belong to a tail. The reads at a pipeline's end form a tail.
+/// So do any reads of a connection whose replies may be long, because the reads could not run again once a write behind them has
+/// run.
 fn next_stretch(view: &CoreView, connection: &Connection, commands: &[ParsedCommand]) -> (usize, bool) {
     let client = &connection.client;
     // Messages would lie among the discarded replies.

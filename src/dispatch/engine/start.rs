@@ -29,7 +29,7 @@ use kvshard::command::{Channels, KeyUse};
 use kvshard::{Args, Error, Flags, Reply, ShardId};
 
 impl Engine {
-    /// Runs an admitted command, here or elsewhere. False: it was not started, and must be retried later.
+    /// Runs an admitted command, on this core or on others. False: the command was not started, and must be retried later.
     #[inline]
     pub(super) fn start(
         &mut self,
@@ -154,7 +154,7 @@ impl Engine {
             return true;
         }
         let caller = Caller::of(&self.host.core.connections, index);
-        // Stall first: what the script publishes to its own client has to follow the reply.
+        // Stall first: a message that the script publishes to its own client has to follow the reply.
         let stall = std::mem::replace(&mut self.host.core.connections[index].stall, Stall::Pending);
         if let Some(reply) = self.run_script(caller, (command, args), call, key, false) {
             self.host.core.connections[index].stall = stall;
@@ -173,7 +173,7 @@ impl Engine {
         false
     }
 
-    /// Runs a script on this core's shard, which is in place with the declared keys. `None`: the reply comes later.
+    /// Runs a script on this core's shard. No transaction may hold the shard or the declared keys. `None`: the reply comes later.
     /// See [`Item::is_confined_to_slot`].
     #[inline]
     pub(super) fn run_script(
@@ -222,7 +222,7 @@ impl Engine {
         None
     }
 
-    /// Starts a command whose reply comes later. `script`: what it runs, if it is a script.
+    /// Starts a command whose reply comes later. `script`: the script or function to run, if the command runs one.
     #[inline]
     fn start_elsewhere(
         &mut self,
@@ -336,8 +336,8 @@ impl Engine {
         }
     }
 
-    /// Prepares a command for another core's shard, or for the queue of this core's. `is_confined`: it is a script that keeps its
-    /// place in the order. `None`: it is refused.
+    /// Prepares a command for another core's shard, or for the queue of this core's shard. `is_confined`: the command is a script
+    /// that keeps its place in the order. `None`: the command is refused.
     #[inline]
     fn item(
         &mut self,
@@ -357,7 +357,7 @@ impl Engine {
         }
         let origin = self.host.mesh.reserve_reply(index, &mut core.connections[index]);
         let may_block = command.flags().has(Flags::BLOCKING) && !session.is_loader;
-        // The client's later commands must not overtake one that may lose its place in the order, or that a save delays.
+        // The client's later commands must not overtake a command that may lose its place in the order, or that a save delays.
         let may_restart = command.is_script() && !is_confined;
         let stalls = may_block
             || may_restart
@@ -365,7 +365,7 @@ impl Engine {
             || (is_own && core.store.is_cutting() && core.view.has_all_keys());
         let connection = &mut core.connections[index];
         let is_split = core.view.hasher().shards() > 1;
-        // A command without a successor needs no place of its own, and holds up nobody else if it has to wait.
+        // A command without a successor needs no place of its own, and delays no other command if it has to wait.
         let is_alone = is_split
             && self.is_last_input
             && connection.link.output.reorder.len() == 1
@@ -379,7 +379,7 @@ impl Engine {
         Some(Item { origin, session, command, may_restart, is_barrier: false, key, is_followed, rank: Rank::default() })
     }
 
-    /// Runs a node command for a connection. False: it must be retried later.
+    /// Runs a node command for a connection. False: the command must be retried later.
     fn run_node_command(&mut self, index: ConnectionId, command: &'static Registered, args: Args<'_>) -> bool {
         self.host.end_charging();
         let subscribes = command.flags().has(Flags::SUBSCRIBED) && command.spec.channels != Channels::None;
@@ -433,7 +433,7 @@ impl Engine {
         true
     }
 
-    /// Carries out a handler's action. `reply`: what the handler has written.
+    /// Carries out a handler's action. `reply`: the bytes that the handler has written.
     fn act(
         &mut self,
         index: ConnectionId,

@@ -9,12 +9,13 @@ use std::collections::VecDeque;
 
 #[derive(Default)]
 pub(crate) struct Holding {
-    /// Places in their order, each with a connection and its generation.
+    /// The awaited places in their order, each with the waiting connection and its generation.
     queue: VecDeque<(u64, ConnectionId, u32)>,
 }
 
 impl Holding {
-    /// Frees the output of a connection whose place is `committed`, and holds all further output for `place`.
+    /// Releases the part of a connection's output that has waited for a place up to `committed`, and holds all further output
+    /// until `place` is committed.
     #[inline]
     pub(crate) fn hold(&mut self, connections: &mut Connections, index: ConnectionId, committed: u64, place: Option<u64>) {
         let connection = &mut connections[index];
@@ -23,7 +24,7 @@ impl Holding {
         }
     }
 
-    /// Has the connections flushed whose place is `committed`.
+    /// Queues a flush for each connection that has waited for a place up to `committed`.
     pub(crate) fn release_committed(&mut self, connections: &mut Connections, committed: u64) {
         let count = self.queue.iter().take_while(|(place, ..)| *place <= committed).count();
         for (_, index, generation) in self.queue.drain(..count) {
@@ -33,7 +34,7 @@ impl Holding {
         }
     }
 
-    /// Lets go of the clients that have only read.
+    /// Releases the output of the clients that have only read.
     pub(crate) fn release_readers(&mut self, connections: &mut Connections) {
         self.queue.retain(|&(_, index, generation)| {
             let Some(connection) = connections.get_mut(index).filter(|found| found.generation == generation) else {
@@ -48,7 +49,7 @@ impl Holding {
         });
     }
 
-    /// The first place that is waited for.
+    /// The earliest place for which a connection waits.
     #[inline]
     pub(crate) fn awaited(&self) -> Option<u64> {
         self.queue.front().map(|(place, ..)| *place)

@@ -1,7 +1,7 @@
-//! The append-only file as the dispatcher sees it, and the output that waits for a [commit](crate::exchange::order).
+//! Drives a core's part of the append-only file, and holds the output that waits for a [commit](crate::exchange::order).
 //!
-//! A reply may show any change that has a place, so it leaves when the last such place is committed. Only the core with the socket
-//! holds anything back: answers and messages between cores leave at once, and no core blocks.
+//! A reply may show any change that has a place, so the reply leaves when the last such place is committed. Only the core with
+//! the socket holds anything back: answers and messages between cores leave at once, and no core blocks.
 
 mod holding;
 
@@ -24,13 +24,13 @@ use kvconfig::structures::os_reason;
 use kvconfig::values::AppendFsync;
 use std::sync::atomic::Ordering;
 
-/// Drives a core's [`Log`], and keeps what waits for it.
+/// Drives a core's [`Log`], and keeps the list of the connections whose output waits for a commit.
 #[derive(Default)]
 pub(crate) struct LogWriter {
     holding: Holding,
     /// No commit is to be expected soon, so clients that only read do not wait for one.
     spares_readers: bool,
-    /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start, milliseconds since 1970.
+    /// When the write that DEBUG AOF-FLUSH-SLEEP delays under `always` may start.
     flush_due_ms: Option<SteadyMs>,
 }
 
@@ -46,7 +46,8 @@ impl LogWriter {
             | Outlook::due_in_if_any(log.rest())
     }
 
-    /// Releases what may leave of a connection's output, and holds the rest. `uncommitted`: as read after this core's last post.
+    /// Releases the part of a connection's output that may leave, and holds the rest until the place `uncommitted` is committed.
+    /// The caller must have read that place after this core's last post.
     #[inline]
     pub(crate) fn hold(&mut self, view: &CoreView, connections: &mut Connections, index: ConnectionId, uncommitted: Option<u64>) {
         let obligations = &connections[index].link.obligations;
@@ -55,7 +56,7 @@ impl LogWriter {
         self.holding.hold(connections, index, view.node().order.committed(), uncommitted.filter(|_| !is_spared));
     }
 
-    /// Releases the output that waits no longer.
+    /// Releases the output whose place is committed. While commits are held up, also releases the output of readers.
     #[inline]
     pub(crate) fn poll(&mut self, core: &mut Core) {
         if self.is_at_rest() && !self.spares_readers {
@@ -68,8 +69,8 @@ impl LogWriter {
         }
     }
 
-    /// Sees to it that a core that is about to sleep is woken for [`LogWriter::poll`]. False: that is due now. The core must have
-    /// announced its sleep.
+    /// Asks the order to wake this core when [`LogWriter::poll`] has work. False: it has work already, so the core must stay
+    /// awake. The core must have announced its sleep.
     #[inline]
     pub(crate) fn may_sleep(&self, view: &CoreView) -> bool {
         let order = &view.node().order;
@@ -115,7 +116,7 @@ impl LogWriter {
         next
     }
 
-    /// The next write for the log, if a thread can do it without this core's ring.
+    /// The next write for the log, if a thread can make that write without this core's ring.
     pub(crate) fn next_direct_write(&mut self, core: &mut Core, mesh: &mut Mesh) -> Option<LogOperation> {
         core.journal.log.has_direct_write(core.view.config().appendfsync).then(|| self.next_operation(core, mesh, false))?
     }
