@@ -1,4 +1,4 @@
-//! Checkpoints: the lines by which the append-only files know their place in the replication stream.
+//! Checkpoints: the lines by which the append-only files know their position in the replication stream.
 //!
 //! ```text
 //! #KVPOS:<the line's offset in its file> <primary|replica> <replication id> <offset> <database> <digest> <base> <its digest>
@@ -29,7 +29,7 @@ pub(crate) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// The line for a segment of so many bytes, with this digest.
+    /// The checkpoint's line, for a segment that has `bytes` bytes and this `digest` so far.
     pub(crate) fn line(self, bytes: u64, digest: u64) -> Vec<u8> {
         let Position { id, offset, db } = self.position;
         let role = if self.is_of_replica { "replica" } else { "primary" };
@@ -61,7 +61,7 @@ pub(crate) struct Trail {
     last_promotion: u64,
     is_edited: bool,
     sums: Vec<DigestSum>,
-    /// Of all commands, and of those up to the end of the last whole block.
+    /// The digest of all commands, and the digest of those up to the end of the last whole block.
     running_digest: u64,
     digest: u64,
 }
@@ -104,19 +104,20 @@ impl Trail {
     }
 }
 
-/// The newest checkpoint that counts.
+/// The newest checkpoint that every core's segments have.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Latest {
     pub position: Position,
-    /// No write follows.
+    /// No write follows the checkpoint, so the files hold exactly the data set of `position`.
     pub is_exact: bool,
-    /// Only a primary's stream follows.
+    /// Only commands from a primary's stream follow the checkpoint, so the node can fetch them again.
     pub is_refetchable: bool,
-    /// Where to cut the segments to return to it.
+    /// The offsets at which the segments must be cut to return to the checkpoint.
     pub cuts: BTreeMap<SegmentSeq, u64>,
 }
 
-/// `base`: the position of the base file, which stands before all `segments`, and its digest.
+/// Finds the newest valid checkpoint; `None`: there is none. `base`: the position of the base file, which stands before all
+/// `segments`, and its digest.
 pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents], recovery: &Recovery) -> Option<Latest> {
     let first = digests::first_unedited(segments)?;
     let (of_base, base) = base;
@@ -124,15 +125,15 @@ pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents]
     if segments.iter().any(|segment| segment.line.is_none() && !segment.is_empty()) {
         return None;
     }
-    let (checkpoint, places) = match newest_complete(segments, recovery) {
+    let (checkpoint, locations) = match newest_complete(segments, recovery) {
         Some(found) => Some(found).filter(|(checkpoint, _)| checkpoint.base.admits(base))?,
         None => (Checkpoint { position: of_base.filter(|_| first == 0)?, is_of_replica: false, base }, Vec::new()),
     };
     let mut latest =
         Latest { position: checkpoint.position, is_exact: true, is_refetchable: checkpoint.is_of_replica, cuts: BTreeMap::new() };
     for (index, segment) in segments.iter().enumerate() {
-        let place = places.iter().find(|(at, _)| segments[*at].line == segment.line).or(places.first());
-        let end = match place {
+        let location = locations.iter().find(|(at, _)| segments[*at].line == segment.line).or(locations.first());
+        let end = match location {
             Some(&(at, _)) if index < at => continue,
             Some(&(at, end)) if index == at => end,
             _ => segment.head_bytes,
@@ -144,15 +145,16 @@ pub(crate) fn latest(base: (Option<Position>, BaseDigest), segments: &[Contents]
     Some(latest)
 }
 
-/// Also returns, for each core, the index of the segment that has the checkpoint, and where.
+/// The newest checkpoint that all cores have. Also returns, for each core, the index of the segment that has it, and the offset
+/// at which its line ends.
 fn newest_complete(segments: &[Contents], recovery: &Recovery) -> Option<(Checkpoint, Vec<(usize, u64)>)> {
-    let mut places: BTreeMap<_, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
+    let mut locations: BTreeMap<_, BTreeMap<usize, (usize, u64)>> = BTreeMap::new();
     for (index, segment) in segments.iter().enumerate().rev() {
         let Some(Line { core, cores }) = segment.line else { continue };
         let kept = recovery.cuts.get(&segment.segment).unwrap_or(&segment.bytes);
         for &(end, checkpoint) in segment.trail.checkpoints.iter().rev().filter(|(end, _)| end <= kept) {
             let Position { id, offset, .. } = checkpoint.position;
-            let found = places.entry((cores, id, offset, checkpoint.is_of_replica)).or_default();
+            let found = locations.entry((cores, id, offset, checkpoint.is_of_replica)).or_default();
             found.entry(core).or_insert((index, end));
             if found.len() == cores {
                 return Some((checkpoint, found.values().copied().collect()));

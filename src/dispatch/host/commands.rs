@@ -27,7 +27,7 @@ use kvshard::{Args, Error, Flags, Reply, Shard, ShardId};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// The flags that any, and that all, of some commands have.
+/// The union (`any`) and the intersection (`all`) of the flags of some commands.
 #[derive(Clone, Copy)]
 pub(crate) struct Demands {
     pub any: Flags,
@@ -51,7 +51,7 @@ impl Host {
         }
         let Item { origin, session, is_followed, may_restart, is_barrier, .. } = item;
         let connection = &self.core.connections[origin.index];
-        let stalls = connection.stall == Stall::AwaitingBlock(origin.place);
+        let stalls = connection.stall == Stall::AwaitingBlock(origin.seq);
         let run = StepRun { session, may_restart, is_barrier, stalls, ..StepRun::of(origin, connection, is_followed) };
         self.mesh.send_command(run, shard, (item.command, args, item.key));
         self.core.counters.hops += u64::from(shard != self.core.view.id());
@@ -62,8 +62,8 @@ impl Host {
         self.queue_work(Work::Command { item: Item { rank: self.next_rank(), ..item }, args: args.to_buf() });
     }
 
-    /// Runs one command, other than a script, on this core's shard for a connection of core `from`. Appends its reply to `out`, and
-    /// returns what has to go with that.
+    /// Runs one command, other than a script, on this core's shard for a connection of core `from`. Appends its reply to `out`,
+    /// and returns the reply's extras, if it has any.
     #[inline(always)]
     pub(super) fn run_sent(
         &mut self,
@@ -126,7 +126,8 @@ impl Host {
         refusal.or_else(|| self.lack_of_memory(any.has(Flags::DENYOOM)))
     }
 
-    /// The error for a client's work that would change more stored values than the memory holds, while the tier cannot take them back.
+    /// Returns the out-of-memory error if the tier accepts no changed values, and the stored values that a client's work would
+    /// change do not fit into memory.
     #[inline]
     pub(crate) fn refusal_of_changes(&mut self, changed_bytes: impl FnOnce(&Store) -> u64) -> Option<Error> {
         let view = &self.core.view;
@@ -155,7 +156,7 @@ impl Host {
             let reply = &replies.bytes[start..item.end];
             start = item.end;
             self.mesh.count_answers(item.count as usize);
-            let Origin { index, generation, place, .. } = item.origin;
+            let Origin { index, generation, seq, .. } = item.origin;
             let alive = core.connections.get(index).is_some_and(|c| c.generation == generation);
             let ReplyExtras { waits, slow, overflowed, shared, is_withheld } =
                 item.news.map_or_else(ReplyExtras::default, |news| *news);
@@ -168,18 +169,18 @@ impl Host {
             }
             let Some(connection) = core.connections.get_mut(index).filter(|_| alive) else { continue };
             if is_withheld {
-                connection.link.withhold(place);
+                connection.link.withhold(seq);
             }
             let most = || connection.client.session.output_max(&core.view.config().client_output_buffer_limit);
             let overflowed =
                 overflowed || ((reply.len() > LONG_REPLY || !shared.is_empty()) && connection.link.output.pending() > most());
             let is_shown = match shared.is_empty() {
-                _ if overflowed => connection.link.output.take_replies(place, item.count, &[]),
-                true if item.count > 1 => connection.link.output.take_replies(place, item.count, reply),
-                true => connection.link.output.take_reply(place, reply),
-                false => connection.link.output.take_shared(place, reply, shared),
+                _ if overflowed => connection.link.output.take_replies(seq, item.count, &[]),
+                true if item.count > 1 => connection.link.output.take_replies(seq, item.count, reply),
+                true => connection.link.output.take_reply(seq, reply),
+                false => connection.link.output.take_shared(seq, reply, shared),
             };
-            if connection.stall == Stall::AwaitingBlock(place) {
+            if connection.stall == Stall::AwaitingBlock(seq) {
                 core.connections.resume(index);
             }
             if core.connections[index].link.output.copied_bytes() > LONG_REPLY {
