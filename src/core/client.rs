@@ -144,7 +144,7 @@ pub(crate) struct Blocked {
     /// Several cores may answer the client: the one that sets this first does.
     pub claimed: Arc<AtomicBool>,
     /// The reply's sequence number among the awaited replies, if the command was sent to another core.
-    pub place: Option<ReplySeq>,
+    pub seq: Option<ReplySeq>,
     /// The shards on which the client is registered as a waiter.
     pub shards: Vec<ShardId>,
     pub command: &'static Registered,

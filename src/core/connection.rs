@@ -69,7 +69,7 @@ impl GroupKind {
 #[derive(Clone, Copy)]
 pub(crate) struct Joined {
     /// The sequence number of the transaction's reply.
-    pub place: ReplySeq,
+    pub seq: ReplySeq,
     pub kind: GroupKind,
     /// The number of the group among its core's groups of that kind.
     pub group: u32,
@@ -147,7 +147,7 @@ impl Connection {
     /// Forgets [`Connection::joined`] if that transaction has been answered.
     #[inline]
     pub(crate) fn forget_answered(&mut self) {
-        self.joined.take_if(|joined| self.link.output.reorder.has_passed(joined.place));
+        self.joined.take_if(|joined| self.link.output.reorder.has_passed(joined.seq));
     }
 
     /// Whether the connection can move to another core: neither this core nor a shard keeps state for it.
@@ -206,7 +206,7 @@ impl Connection {
         let _account = Account::Clients.enter();
         let blocked = match self.stall {
             Stall::AwaitingBlock(seq) => Some(seq),
-            Stall::Blocked => self.client.blocked.as_ref().and_then(|blocked| blocked.place),
+            Stall::Blocked => self.client.blocked.as_ref().and_then(|blocked| blocked.seq),
             _ => None,
         };
         match blocked {

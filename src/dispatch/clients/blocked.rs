@@ -140,9 +140,9 @@ impl BlockedClients {
         waiter: &Arc<Waiter>,
     ) {
         let index = origin.index;
-        let place = origin.seq;
+        let seq = origin.seq;
         let connection = core.connections.get(index).filter(|connection| connection.generation == origin.generation);
-        let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(place)) else {
+        let Some(connection) = connection.filter(|connection| connection.stall == Stall::AwaitingBlock(seq)) else {
             // The client was served meanwhile, or has disconnected; in that case nobody else would remove its waiter.
             if waiter.claim() {
                 mesh.end_wait_on(from, waiter.client);
@@ -150,7 +150,7 @@ impl BlockedClients {
             return;
         };
         let command = connection.client.last_command.expect("a command was sent");
-        let blocked = Blocked { place: Some(place), ..on_keys(&core.view.time, command, wait, waiter.clone(), vec![from]) };
+        let blocked = Blocked { seq: Some(seq), ..on_keys(&core.view.time, command, wait, waiter.clone(), vec![from]) };
         self.set_blocked(&core.view, &mut core.connections, &mut core.caches, mesh, index, blocked);
     }
 
@@ -177,7 +177,7 @@ impl BlockedClients {
                 deadline_ms,
                 on_timeout: None,
                 claimed,
-                place: None,
+                seq: None,
                 shards,
                 command,
                 waiter: None,
@@ -277,8 +277,8 @@ impl BlockedClients {
         let connection = &mut core.connections[index];
         match connection.stall {
             // Served within the batch in which it blocked: the notice that it blocked is still in flight, and will be ignored.
-            Stall::AwaitingBlock(place) if connection.client.blocked.is_none() => {
-                connection.link.output.fill(place, reply);
+            Stall::AwaitingBlock(seq) if connection.client.blocked.is_none() => {
+                connection.link.output.fill(seq, reply);
                 connection.stall = Stall::None;
                 self.forget(client);
                 core.connections.stalled.resume(index);
@@ -306,9 +306,9 @@ impl BlockedClients {
         let client = connection.client.id();
         connections.stalled.resume(index);
         if let Some(reply) = reply {
-            match blocked.place {
-                Some(place) => {
-                    connections[index].link.output.fill(place, reply);
+            match blocked.seq {
+                Some(seq) => {
+                    connections[index].link.output.fill(seq, reply);
                     connections.want_flush(index);
                 }
                 None => connections.append_reply(view, index, reply),
@@ -407,7 +407,7 @@ pub(crate) fn on_keys(
         deadline_ms,
         on_timeout,
         claimed,
-        place: None,
+        seq: None,
         shards,
         command,
         waiter,
@@ -490,7 +490,7 @@ pub(crate) mod tests {
                 deadline_ms: (deadline_ms > 0).then_some(SteadyMs(deadline_ms)),
                 on_timeout,
                 claimed,
-                place: None,
+                seq: None,
                 shards,
                 command,
                 waiter: Some(waiter),

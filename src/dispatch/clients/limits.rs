@@ -33,10 +33,10 @@ impl LimitChecks {
     /// Enforces idle timeouts and time-based output limits. Each call checks some of the connections, so that each is checked
     /// once a second.
     pub(crate) fn check_clients(&mut self, view: &CoreView, connections: &mut Connections, counters: &mut Counters) {
-        let places = connections.capacity();
-        let part = (places / view.config().hz.max(1) as usize + 1).max(CHECKED_MIN).min(places);
+        let capacity = connections.capacity();
+        let part = (capacity / view.config().hz.max(1) as usize + 1).max(CHECKED_MIN).min(capacity);
         for _ in 0..part {
-            self.checked_to = (self.checked_to + 1) % places;
+            self.checked_to = (self.checked_to + 1) % capacity;
             let index = ConnectionId(self.checked_to as u32);
             if connections.get(index).is_some() {
                 check_surplus(view, connections, counters, index);

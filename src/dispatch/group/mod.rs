@@ -130,7 +130,7 @@ impl Groups {
         mesh.counters_mut().transactions[kind as usize] += 1;
         let connection = &mut connections[index];
         let origin = mesh.reserve_reply(index, connection);
-        connection.joined = Some(Joined { place: origin.seq, kind, group: self.closed[kind as usize] });
+        connection.joined = Some(Joined { seq: origin.seq, kind, group: self.closed[kind as usize] });
         (origin, connection.client.session)
     }
 
