@@ -271,7 +271,7 @@ def damaged_log():
     damage_log(primary)
     each(lambda pod: pod.create(), pods)
     until("it crashes", lambda: primary.container["restartCount"] > 0)
-    follow(release, "Repairing a damaged log")
+    follow(release, "Repairing a damaged AOF")
     assert primary in settled()[1]
     writer.check(may_lose=unsafe)
 

@@ -104,7 +104,7 @@ def try_out(release):
     damage_log(pod)
     pod.create()
     until("it crashes", lambda: pod.container["restartCount"] > 0)
-    follow(release, "Repairing a damaged log")
+    follow(release, "Repairing a damaged AOF")
     assert clients.node(pod, password=None).get("foo") == b"hello"
     assert list(pod.volume.glob("appendonlydir/*.cut-*"))
 

@@ -18,7 +18,7 @@ const README_WORDS_MAX: usize = 900;
 /// The parts of `docs/README.md`, in their order. The first `READ_PARTS` are read from end to end, and the others are looked up.
 const PARTS: [&str; 6] = ["Start", "Move", "Operate", "Data", "Reference", "Internals"];
 const READ_PARTS: usize = 4;
-const READ_WORDS_MAX: usize = 36_000;
+const READ_WORDS_MAX: usize = 34_000;
 
 /// The ports of `first-steps.md`: the node's, which stands in its file, and the replica's.
 const PAGE_PORTS: [&str; 2] = ["7000", "7001"];
@@ -209,8 +209,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
         let earlier = *seen.entry(kept.clone()).and_modify(|count| *count += 1).or_insert(0);
         if earlier == 0 { kept } else { format!("{kept}-{earlier}") }
     };
-    let kept = prose(page).flat_map(|line| line.split("<a id=\"").skip(1)).filter_map(|rest| rest.split_once('"'));
-    headings.map(anchor).chain(kept.map(|(id, _)| id.to_owned())).collect()
+    headings.map(anchor).collect()
 }
 
 /// The targets of the page's links, without those to other sites.
@@ -240,9 +239,9 @@ fn every_link_leads_somewhere() {
 
 #[test]
 fn broken_links_are_noticed() {
-    let page = "# The `#KV` lines\n[a](x.md#y) `[b](code)` [`c`](#z) [d](https://example.org)\n```\n# no heading\n[e](block)\n```\n## A\n## A\n<a id=\"b\"></a>";
+    let page = "# The `#KV` lines\n[a](x.md#y) `[b](code)` [`c`](#z) [d](https://example.org)\n```\n# no heading\n[e](block)\n```\n## A\n## A";
     assert_eq!(links(page), ["x.md#y", "#z"]);
-    assert_eq!(anchors(page), BTreeSet::from(["the-kv-lines", "a", "a-1", "b"].map(String::from)));
+    assert_eq!(anchors(page), BTreeSet::from(["the-kv-lines", "a", "a-1"].map(String::from)));
     let readme = root().join("README.md");
     assert!(leads_somewhere(&readme, "#kvcore"));
     assert!(!leads_somewhere(&readme, "#no-such-heading"));
