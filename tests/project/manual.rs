@@ -200,7 +200,7 @@ fn prose(page: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The anchors that GitHub gives the page's headings, and those that it keeps for moved sections. A repeated heading gets a number.
+/// The anchors that GitHub gives the page's headings. A repeated heading gets a number.
 fn anchors(page: &str) -> BTreeSet<String> {
     let mut seen = BTreeMap::new();
     let headings = prose(page).filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#').trim());
