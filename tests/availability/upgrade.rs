@@ -16,6 +16,16 @@ fn a_group_starts_from_the_files_of_the_second_release() {
 }
 
 #[test]
+fn a_group_starts_from_the_files_of_the_third_release() {
+    run("files.py", "0.3.0", &[kvcore_path()]);
+}
+
+#[test]
+fn the_archive_of_the_third_release_is_restored_and_continued() {
+    run("archive.py", "0.3.0", &[kvcore_path()]);
+}
+
+#[test]
 fn the_chart_takes_the_values_of_the_first_release() {
     run("values.py", "0.1.0", &[]);
 }
@@ -23,6 +33,11 @@ fn the_chart_takes_the_values_of_the_first_release() {
 #[test]
 fn the_chart_takes_the_values_of_the_second_release() {
     run("values.py", "0.2.0", &[]);
+}
+
+#[test]
+fn the_chart_takes_the_values_of_the_third_release() {
+    run("values.py", "0.3.0", &[]);
 }
 
 fn run(program: &str, release: &str, arguments: &[PathBuf]) {

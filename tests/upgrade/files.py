@@ -3,6 +3,7 @@
 write.py describes the fixture. If this fails, change the code and not the fixture.
 """
 
+import gzip
 import json
 import re
 import shutil
@@ -16,6 +17,9 @@ from group import NODES, SENTINELS, Group
 def install(group, fixture, recorded_ports):
     """Copies the files, with this group's ports instead of the recorded ones."""
     shutil.copytree(fixture / "group", group.folder, dirs_exist_ok=True)
+    for path in group.folder.glob("*/appendonlydir/*.gz"):
+        path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
+        path.unlink()
     own = {str(recorded_ports[name]): str(port) for name, port in group.ports.items()}
     for path in group.folder.glob("*/kvcore.conf"):
         path.write_text(re.sub(r"\w+", lambda word: own.get(word[0], word[0]), path.read_text()))

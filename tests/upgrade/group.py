@@ -1,10 +1,13 @@
-"""Three nodes and three Sentinels on loopback, each with a folder that has its kvcore.conf."""
+"""Three nodes and three Sentinels on loopback, each with a folder that has its kvcore.conf, and their archiver."""
 
 import contextlib
+import os
+import re
 import socket
 import subprocess
 import tempfile
 import time
+from datetime import datetime
 from pathlib import Path
 
 import redis
@@ -29,6 +32,8 @@ class Group(contextlib.ExitStack):
         super().__init__()
         self.folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kvcore-upgrade-"))).resolve()
         self.ports = {name: self.reserve_port() for name in NODES + SENTINELS}
+        self.archive = self.folder / "archive"
+        self.archive_url = self.archive.as_uri()
         self.processes = {}
         self.push(self.end)
 
@@ -52,6 +57,12 @@ class Group(contextlib.ExitStack):
             self.processes[name] = subprocess.Popen(argv, cwd=self.folder / name, stdout=log, stderr=log)
         until(f"{name} answers", lambda: self.processes[name].poll() is not None or self.call(name, "PING"))
         assert self.processes[name].poll() is None, f"{name} has refused to start"
+
+    def start_archiver(self, program):
+        sentinels = [f"127.0.0.1:{self.ports[name]}" for name in SENTINELS]
+        argv = [program, "--archive", self.archive_url, "--group", "shop", "--from", *sentinels]
+        with open(self.folder / "archiver.log", "a") as log:
+            self.processes["archiver"] = subprocess.Popen(argv, env=os.environ | {"REDISCLI_AUTH": PASSWORD}, stdout=log, stderr=log)
 
     def stop(self, name):
         self.processes[name].terminate()
@@ -77,6 +88,23 @@ class Group(contextlib.ExitStack):
         for name in set(NODES) - {primary}:
             until(f"{name} follows {primary}", lambda: self.call(name, "ROLE")[2:4] == [self.ports[primary], "connected"])
         assert self.call(primary, "SET mark 1", "WAIT 2 100000") == 2
+
+    def wait_for_archive(self, primary, program):
+        """Waits for a restore point that has all writes so far, and returns it in Unix seconds."""
+        start = int(self.call(primary, "TIME")[0])
+
+        def new_points():
+            assert self.processes["archiver"].poll() is None, "the archiver has ended"
+            # Without writes, the archiver stores a restore point only once a minute.
+            self.call(primary, "SET mark 1")
+            listing = subprocess.run([program, "--restore", self.archive_url, "--list"], capture_output=True, text=True, check=False)
+            ends = [int(datetime.fromisoformat(end).timestamp()) for end in re.findall(r" to (\S+Z)", listing.stdout)]
+            # A fixture's restore points are in the future if this machine's clock is behind that of its writer.
+            now = int(self.call(primary, "TIME")[0])
+            return [end for end in ends if start < end <= now]
+
+        until("the archive has the writes", new_points)
+        return max(new_points())
 
     def hand_over(self, successor):
         """A planned failover. The priorities must favour `successor`."""
