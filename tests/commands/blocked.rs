@@ -72,12 +72,12 @@ fn no_command_of_a_pipeline_overtakes_a_blocked_client() {
 #[test]
 fn workers_with_a_list_each_get_the_jobs_before_a_trim() {
     let server = Server::kvcore(4, &[]);
-    let mut waits = vec![format!("BLPOP {} 0", Vec::from_iter((0..50_000).map(|key| format!("jobs key:{key}"))).join(" "))];
-    waits.extend((0..100).map(|worker| format!("BRPOPLPUSH jobs worker:{worker} 0")));
+    let mut waits = Vec::from_iter((0..100).map(|worker| format!("BRPOPLPUSH jobs worker:{worker} 0")));
+    waits.push(format!("BLPOP {} 0", Vec::from_iter((0..50_000).map(|key| format!("jobs key:{key}"))).join(" ")));
     let pipeline = Vec::from_iter((0..101).map(|job| format!("LPUSH jobs {job};LTRIM jobs 1 0")));
     let got = outcome(&server, &waits, &pipeline).split_off(202);
-    assert_eq!(got[0].items(), ["jobs", "0"].map(Value::bulk));
-    assert_eq!(got[1..], Vec::from_iter((1..=100).map(|job| Value::bulk(job.to_string()))));
+    assert_eq!(got[..100], Vec::from_iter((0..100).map(|job| Value::bulk(job.to_string()))));
+    assert_eq!(got[100].items(), ["jobs", "100"].map(Value::bulk));
 }
 
 /// PUBLISH makes a transaction lock its keys, even where one shard has them all.
