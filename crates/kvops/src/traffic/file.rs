@@ -57,7 +57,7 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(mut file: File) -> io::Result<Writer> {
         let head = format!("{MAGIC}{VERSION}\n");
-        file.write_all(head.as_bytes())?;
+        write_to(&mut file, head.as_bytes())?;
         let mut compressor = CCtx::create();
         for parameter in [CParameter::CompressionLevel(1), CParameter::ChecksumFlag(true)] {
             compressor.set_parameter(parameter).expect("the parameter is valid");
@@ -83,8 +83,8 @@ impl Writer {
         }
         let mut frame = Vec::with_capacity(zstd_safe::compress_bound(block.len()));
         self.compressor.compress2(&mut frame, &block).expect("the frame has room for any input");
-        self.file.write_all(&(frame.len() as u32).to_le_bytes())?;
-        self.file.write_all(&frame)?;
+        write_to(&mut self.file, &(frame.len() as u32).to_le_bytes())?;
+        write_to(&mut self.file, &frame)?;
         self.written_bytes += 4 + frame.len() as u64;
         Ok(())
     }
@@ -92,6 +92,10 @@ impl Writer {
     pub(super) fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
+}
+
+fn write_to(file: &mut File, bytes: &[u8]) -> io::Result<()> {
+    file.write_all(bytes).map_err(|error| io::Error::new(error.kind(), format!("the file cannot be written: {error}")))
 }
 
 pub(super) struct Reader {

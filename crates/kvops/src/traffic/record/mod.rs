@@ -95,18 +95,17 @@ async fn begin(file: File, access: &Access, split: Split) -> Result<(Recorder, P
         say("Warning: this is a node of a cluster. Only its own traffic is recorded.");
     }
     probe.take_baseline().await?;
-    let unwritable = |error: io::Error| format!("the file cannot be written: {error}");
-    let mut writer = Writer::new(file).map_err(unwritable)?;
+    let text = |error: io::Error| error.to_string();
+    let mut writer = Writer::new(file).map_err(text)?;
     for entry in &description.entries {
-        writer.write(entry).map_err(unwritable)?;
+        writer.write(entry).map_err(text)?;
     }
-    let lost = |error: io::Error| error.to_string();
     let mut client = access.connect(&access.address.endpoint).await?;
-    let id = within(access.timeout, client.call(&["CLIENT", "ID"])).await.map_err(lost)?.text().parse().ok();
-    if let Value::Error(error) = within(access.timeout, client.call(&["MONITOR"])).await.map_err(lost)? {
+    let id = within(access.timeout, client.call(&["CLIENT", "ID"])).await.map_err(text)?.text().parse().ok();
+    if let Value::Error(error) = within(access.timeout, client.call(&["MONITOR"])).await.map_err(text)? {
         return Err(format!("it refuses MONITOR: {}", printable(error)));
     }
-    let stream: Box<dyn Stream> = Box::new(client.into_stream().await.map_err(lost)?);
+    let stream: Box<dyn Stream> = Box::new(client.into_stream().await.map_err(text)?);
     let stream = BufReader::with_capacity(READ_BYTES, stream);
     let transcript = Transcript::new(writer, description.resp3_addresses);
     Ok((Recorder { stream, line: Vec::new(), transcript, split, mark, id, began: Instant::now() }, probe))
@@ -128,7 +127,7 @@ impl Recorder {
                         bar.set_position(self.began.elapsed().as_millis() as u64);
                         continue;
                     }
-                    Err(error) => format!("the file cannot be written: {error}"),
+                    Err(error) => error.to_string(),
                 },
             };
             return why;
@@ -158,7 +157,7 @@ impl Recorder {
             let line = Line::parse(text, self.split).ok_or("the server has sent a line that is not in MONITOR's form")?;
             if line.words.last().is_none_or(|word| word != self.mark.as_bytes()) {
                 let lag = self.transcript.add(line, self.began.elapsed());
-                if lag.map_err(|error| format!("the file cannot be written: {error}"))? > LAG_MAX {
+                if lag.map_err(|error| error.to_string())? > LAG_MAX {
                     return Err(format!("the recorder is more than {} seconds behind the server", LAG_MAX.as_secs()));
                 }
             }
