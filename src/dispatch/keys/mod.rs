@@ -111,8 +111,15 @@ pub(crate) fn may_serve(command: &Registered, hasher: &KeyHasher) -> bool {
 
 /// Whether the blocked clients that a command may serve have too many keys to lock them one by one.
 pub(crate) fn may_serve_many(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> bool {
-    may_serve(command, hasher)
-        && hasher.awaited().reachable(filled_keys(command, args), AWAITED_KEYS_MAX + 1).len() > AWAITED_KEYS_MAX
+    awaited_with(command, args, hasher).len() > AWAITED_KEYS_MAX
+}
+
+/// The keys of the blocked clients that a command may serve. The search ends once they are too many to lock them one by one.
+fn awaited_with(command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Vec<LinkedKey> {
+    match may_serve(command, hasher) {
+        true => hasher.awaited().reachable(filled_keys(command, args), AWAITED_KEYS_MAX + 1),
+        false => Vec::new(),
+    }
 }
 
 fn filled_keys<'a>(command: &Registered, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
@@ -129,9 +136,7 @@ pub(crate) fn with_linked(target: Target, command: &Registered, args: Args<'_>, 
 
 fn linked_target(shard: ShardId, command: &Registered, args: Args<'_>, hasher: &KeyHasher) -> Target {
     let mut found = linked_by_rules(command, args, hasher);
-    if may_serve(command, hasher) {
-        found.append(&mut hasher.awaited().reachable(filled_keys(command, args), AWAITED_KEYS_MAX + 1));
-    }
+    found.append(&mut awaited_with(command, args, hasher));
     match found.iter().any(|key| hasher.shard_of(SlotId::of_key(key)) != shard) {
         false => Target::One(shard),
         // A client can block only on keys that were granted one by one.
