@@ -80,6 +80,18 @@ fn workers_with_a_list_each_get_the_jobs_before_a_trim() {
     assert_eq!(got[100].items(), ["jobs", "100"].map(Value::bulk));
 }
 
+/// The clients at the head of the queue of `jobs` take from other keys, so its element is for one that is far behind them.
+#[test]
+fn a_job_passes_the_workers_that_got_another() {
+    let server = Server::kvcore(4, &[]);
+    let mut waits = Vec::from_iter((0..50).map(|worker| format!("BLPOP own:{worker} jobs 0")));
+    waits.push(format!("BLPOP jobs {} 0", Vec::from_iter((0..500).map(|key| format!("key:{key}"))).join(" ")));
+    let pushes = String::from_iter((0..50).map(|worker| format!("LPUSH own:{worker} {worker};")));
+    let got = outcome(&server, &waits, &[format!("MULTI;{pushes}LPUSH jobs last;EXEC;DEL jobs")]).split_off(53);
+    assert_eq!(got[0], Value::Integer(0));
+    assert_eq!(got[51].items(), ["jobs", "last"].map(Value::bulk));
+}
+
 /// PUBLISH makes a transaction lock its keys, even where one shard has them all.
 #[test]
 fn a_transaction_that_publishes_serves_its_workers_on_one_core() {

@@ -221,15 +221,13 @@ impl Waiters {
         }
     }
 
-    /// The clients that are blocked on a key, to be sent together with it. No more than `most`, unless some read a stream.
-    pub fn grant(&self, db: usize, key: &[u8], most: usize) -> Option<GrantedWaiters> {
+    /// The clients that are blocked on a key, to be sent together with it. They end before the first that `is_wanted` refuses, unless
+    /// some read a stream.
+    pub fn grant(&self, db: usize, key: &[u8], mut is_wanted: impl FnMut(&Waiter) -> bool) -> Option<GrantedWaiters> {
         let Queue { waiters, has_readers, .. } = self.by_key.get(&Sought(db, key))?;
         let waiting = waiters.iter().filter(|waiter| !waiter.is_claimed());
-        Some(GrantedWaiters {
-            db,
-            key: key.into(),
-            queue: waiting.take(if *has_readers { usize::MAX } else { most }).cloned().collect(),
-        })
+        let queue = waiting.take_while(|waiter| *has_readers || is_wanted(waiter)).cloned().collect();
+        Some(GrantedWaiters { db, key: key.into(), queue })
     }
 
     /// Adds the clients that are blocked on a key that was granted to this shard, so that they can be served here.

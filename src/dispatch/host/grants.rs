@@ -160,7 +160,7 @@ impl Host {
                 let mut waiters = Vec::new();
                 for key in keys.iter().filter(|_| !shard.waiters.is_empty()) {
                     let dbs = db.map_or(0..shard.dbs().len(), |db| db..db + 1);
-                    waiters.extend(dbs.filter_map(|db| shard.waiters.grant(db, key, usize::MAX)));
+                    waiters.extend(dbs.filter_map(|db| shard.waiters.grant(db, key, |_| true)));
                 }
                 #[cfg(test)]
                 tell(Trace::Granted { core: self.core.view.id(), ticket: ticket.number(), entries: entries.list.len() });
