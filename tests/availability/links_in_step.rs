@@ -8,6 +8,7 @@ use crate::harness::{Client, Server, Value, names, ok, wait_until, words};
 use crate::majority_group::{Group, MAJORITY};
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 const WRITES: u64 = 200;
 
@@ -76,23 +77,24 @@ fn an_encrypted_stream_stays_whole_behind_a_full_socket() {
     assert_eq!(primary.info_number("sync_full") + primary.info_number("sync_partial_ok"), 1);
 }
 
+/// The writer and the slow pipeline are on the second core. The pipeline's key is on the first, which reads no socket until the end.
 #[test]
 fn acknowledgements_are_read_while_the_first_core_is_busy() {
     let primary = Server::following(TWO, &[&SPLIT[..], &["--spread-connections", "yes"]].concat());
+    let mut watcher = primary.client();
+    wait_until("it is the only client", || watcher.info("clients", "connected_clients") == "1");
+    // A connection goes to the core that has fewer, or else to the first. So from the second of these on, the cores take turns.
+    let [_beside_watcher, mut on_first, mut client, _also_on_first] = [(); 4].map(|()| primary.client());
+    let mut busy = Busy::prepared(&primary, (0, 2));
     let replica = Server::following(ONE, &[]);
     replica.follow(primary.port);
     replica.linked();
     let line = format!("SET {} 1", key_of(1, 2, "key"));
-    let mut clients = [primary.client(), primary.client()];
-    await_writes_without_wakes(&[&primary], || write_and_wait(&mut clients[0], &line));
-    let mut busy = Busy::prepared(&primary, (0, 2));
-    busy.begin(400);
-    // One of the two clients is on the second core.
-    for client in &mut clients {
-        client.send(&words(&line));
-        client.send(&words("WAIT 1 0"));
+    await_writes_without_wakes(&[&primary], || write_and_wait(&mut client, &line));
+    busy.begin(200);
+    for _ in 0..3 {
+        assert_eq!(client.pipeline(&[&line, "WAIT 1 0"].map(words)), [Value::ok(), Value::Integer(1)]);
     }
-    let mut replies =
-        clients.iter_mut().filter_map(|client| client.message_within(std::time::Duration::from_secs(2)).map(|_| client.reply()));
-    assert_eq!(replies.next(), Some(Value::Integer(1)));
+    on_first.send(&words("PING"));
+    assert_eq!(on_first.message_within(Duration::from_millis(100)), None, "the first core is still busy");
 }
