@@ -135,7 +135,7 @@ pub(crate) fn allocator_report() -> String {
         // SAFETY: mimalloc passes a C string, and `out` as it was given below: the `Vec` that lives in the caller's frame.
         unsafe { (*out.cast::<Vec<u8>>()).extend_from_slice(CStr::from_ptr(text).to_bytes()) };
     }
-    let kvheap::Usage { active, reclaimable, dirty } = slabs::usage();
+    let kvheap::Usage { active, reclaimable, dirty, .. } = slabs::usage();
     let mut out = format!("slabs: {active} bytes active, {reclaimable} reclaimable, {dirty} empty and resident\n").into_bytes();
     // SAFETY: `append` expects the argument passed with it, and is called before this returns, on this thread.
     unsafe { mi_stats_print_out(Some(append), (&raw mut out).cast()) };

@@ -7,8 +7,6 @@ use kvheap::{Account, Cache, Class, Collapse, HUGE_PAGE_BYTES, Heap, Sweep, Syst
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::ptr::{self, NonNull};
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// A block of this size has a whole page behind its first word.
 const RELEASED_BYTES_MIN: usize = 8 << 10;
@@ -19,7 +17,6 @@ const PAGE_BYTES: usize = 4 << 10;
 const MADV_COLLAPSE: i32 = 25;
 
 static HEAP: Heap<Mappings> = Heap::new();
-static IS_UNDER_PRESSURE: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     static CACHE: Cache = const { Cache::new() };
@@ -88,17 +85,14 @@ pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
     CACHE.with(|cache| unsafe { HEAP.free(cache, class, pointer) })
 }
 
-/// Under pressure the pages of a freed block go back to the system at once, so whoever frees it pays.
+/// Under pressure the pages of a freed block go back to the system at once, so whoever frees it pays. See also [`Heap::set_pressure`].
 pub(crate) fn set_pressure(is_under_pressure: bool) {
-    // All threads read it, so it is written only when it changes.
-    if IS_UNDER_PRESSURE.load(Relaxed) != is_under_pressure {
-        IS_UNDER_PRESSURE.store(is_under_pressure, Relaxed);
-    }
+    HEAP.set_pressure(is_under_pressure);
 }
 
 #[inline]
 pub(crate) fn is_under_pressure() -> bool {
-    IS_UNDER_PRESSURE.load(Relaxed)
+    HEAP.is_under_pressure()
 }
 
 /// For a core's thread; see [`Cache::enable`].
@@ -120,7 +114,7 @@ fn is_simulated() -> bool {
 
 pub(crate) fn usage() -> Usage {
     /// Below the default of `active-defrag-ignore-bytes`, so that a simulation chooses by its configuration.
-    const SIMULATED: Usage = Usage { active: 2 << 20, reclaimable: 1 << 19, dirty: 0 };
+    const SIMULATED: Usage = Usage { active: 2 << 20, reclaimable: 1 << 19, dirty: 0, sparse: 0 };
     if is_simulated() { SIMULATED } else { HEAP.usage() }
 }
 

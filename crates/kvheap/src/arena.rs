@@ -7,6 +7,10 @@
 //!   └─────── dirty ◄───────┘           empty, but still resident
 //! ```
 //!
+//! The last slab of each class is partly empty, and with values of many sizes these slabs add up to tens of megabytes for each arena.
+//! Their empty parts cost nothing while they are untouched. So under *pressure* a class gets only clean slabs, and its last slab is
+//! evacuated to a clean one if most of the touched blocks are free.
+//!
 //! Every step is O(1).
 
 use crate::account::{Account, SLAB_ACCOUNTS};
@@ -22,10 +26,12 @@ const LEVELS: usize = 8;
 pub struct Usage {
     /// Slabs with blocks in use.
     pub active: usize,
-    /// Those that would be empty if the blocks of each arena and class were moved together.
+    /// Those that would be empty if the blocks of each arena and class were moved together. Under pressure it is at least `sparse`.
     pub reclaimable: usize,
     /// Empty slabs that are still resident.
     pub dirty: usize,
+    /// The gaps in the data's slabs that are mostly gaps.
+    pub sparse: usize,
 }
 
 pub(crate) struct Arena {
@@ -77,7 +83,7 @@ impl Arena {
             pools: [const { Pool::new() }; _],
             marked: SlabList::new(),
             returned: FreeList::new(),
-            usage: Usage { active: 0, reclaimable: 0, dirty: 0 },
+            usage: Usage { active: 0, reclaimable: 0, dirty: 0, sparse: 0 },
         }
     }
 
@@ -85,7 +91,9 @@ impl Arena {
     pub(crate) fn take(&mut self, account: Account, class: Class, want: u32, out: &FreeList) -> Option<u32> {
         let bin = &mut self.bins[account as usize][class.index()];
         let slab = bin.partial.iter().rev().find_map(SlabList::first)?;
+        self.usage.sparse -= slab.sparse_bytes();
         let (before, taken) = (level(slab), slab.take(want, out));
+        self.usage.sparse += slab.sparse_bytes();
         bin.relist(slab, before);
         if bin.free_blocks < taken {
             (bin.free_slabs, bin.free_blocks) = (bin.free_slabs - 1, bin.free_blocks + class.per_slab());
@@ -96,8 +104,18 @@ impl Arena {
     }
 
     /// Adds an empty slab to a class, for the next [`Arena::take`]. `number` is this arena's. `None`: there is no memory.
-    pub(crate) fn grow<S: System>(&mut self, number: usize, account: Account, class: Class) -> Option<()> {
-        let slab = self.pop_dirty(class.tier()).or_else(|| self.pools[class.tier()].pop_clean::<S>(number, class.tier()))?;
+    pub(crate) fn grow<S: System>(
+        &mut self,
+        number: usize,
+        account: Account,
+        class: Class,
+        is_under_pressure: bool,
+    ) -> Option<()> {
+        let dirty = self.pop_dirty(class.tier());
+        if is_under_pressure && let Some(slab) = dirty {
+            slab.release::<S>();
+        }
+        let slab = dirty.or_else(|| self.pools[class.tier()].pop_clean::<S>(number, class.tier()))?;
         slab.reset(account, class);
         let bin = &mut self.bins[account as usize][class.index()];
         bin.partial[0].push(slab);
@@ -113,7 +131,9 @@ impl Arena {
         let segment = Segment::of(&block);
         let (slab, is_marked) = (segment.slab_of(&block), segment.is_marked(block.address()));
         let (class, before) = (slab.class(), level(slab));
+        self.usage.sparse -= slab.sparse_bytes();
         slab.give(block);
+        self.usage.sparse += slab.sparse_bytes();
         let bin = &mut self.bins[slab.account() as usize][class.index()];
         bin.free_blocks += 1;
         if bin.free_blocks == class.per_slab() {
@@ -144,12 +164,15 @@ impl Arena {
         self.usage.dirty += class.slab_bytes();
     }
 
-    /// Marks up to `most` of the sparsest slabs: in each class as many as the others have room for. Returns their bytes.
-    pub(crate) fn mark(&mut self, mut most: usize) -> usize {
+    /// Marks up to `most` of the sparsest slabs: in each class as many as the others have room for, and under pressure at least
+    /// a sparse one. Returns their bytes.
+    pub(crate) fn mark(&mut self, mut most: usize, is_under_pressure: bool) -> usize {
         let mut bytes = 0;
         for bin in self.bins.as_flattened_mut() {
+            let has_sparse =
+                is_under_pressure && bin.partial.iter().find_map(SlabList::first).is_some_and(|slab| slab.sparse_bytes() > 0);
             while most > 0
-                && bin.marked < bin.free_slabs
+                && bin.marked < bin.free_slabs.max(has_sparse.into())
                 && let Some(slab) = bin.partial.iter_mut().find_map(SlabList::pop)
             {
                 slab.set_marked(true);

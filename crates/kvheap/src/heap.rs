@@ -30,6 +30,7 @@ const STEP: usize = 256;
 pub struct Heap<S> {
     /// Some slabs may be marked.
     is_evacuating: AtomicBool,
+    is_under_pressure: AtomicBool,
     threads: AtomicUsize,
     arenas: [SharedArena; ARENAS],
     system: PhantomData<S>,
@@ -40,7 +41,7 @@ struct SharedArena {
     arena: Mutex<Arena>,
     returned: SharedFreeList,
     /// The arena's [`Usage`] when it was last unlocked.
-    usage: [AtomicUsize; 3],
+    usage: [AtomicUsize; 4],
 }
 
 /// A thread's state. It keeps no blocks until [`Cache::enable`].
@@ -115,6 +116,7 @@ impl<S: System> Heap<S> {
     pub const fn new() -> Self {
         Heap {
             is_evacuating: AtomicBool::new(false),
+            is_under_pressure: AtomicBool::new(false),
             threads: AtomicUsize::new(0),
             arenas: [const { SharedArena::new() }; _],
             system: PhantomData,
@@ -143,7 +145,7 @@ impl<S: System> Heap<S> {
             self.arenas[other].try_lock()?.take(account, class, want, &bin.blocks)
         };
         let taken = arena.take(account, class, want, &bin.blocks).or_else(borrow).or_else(|| {
-            arena.grow::<S>(own, account, class)?;
+            arena.grow::<S>(own, account, class, self.is_under_pressure())?;
             arena.take(account, class, want, &bin.blocks)
         })?;
         bin.room.set(bin.room.get() + 1 - taken);
@@ -218,15 +220,28 @@ impl<S: System> Heap<S> {
 
     /// The sum over all arenas. Takes no lock.
     pub fn usage(&self) -> Usage {
-        let [active, reclaimable, dirty] =
-            [0, 1, 2].map(|figure| self.used_arenas().iter().map(|arena| arena.usage[figure].load(Relaxed)).sum());
-        Usage { active, reclaimable, dirty }
+        let [active, reclaimable, dirty, sparse]: [usize; _] =
+            [0, 1, 2, 3].map(|figure| self.used_arenas().iter().map(|arena| arena.usage[figure].load(Relaxed)).sum());
+        Usage { active, reclaimable: if self.is_under_pressure() { reclaimable.max(sparse) } else { reclaimable }, dirty, sparse }
+    }
+
+    /// Under pressure the heap spends page faults and moves to keep the empty parts of its slabs from being resident.
+    pub fn set_pressure(&self, is_under_pressure: bool) {
+        // All threads read it, so it is written only when it changes.
+        if self.is_under_pressure() != is_under_pressure {
+            self.is_under_pressure.store(is_under_pressure, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub fn is_under_pressure(&self) -> bool {
+        self.is_under_pressure.load(Relaxed)
     }
 
     /// A step of marking the slabs that are to be evacuated; false after the last. A locked arena is tried again by the next step.
     pub fn mark_some(&self, sweep: &mut Sweep) -> bool {
         self.is_evacuating.store(true, Relaxed);
-        self.step(sweep, |arena| arena.mark(STEP))
+        self.step(sweep, |arena| arena.mark(STEP, self.is_under_pressure()))
     }
 
     /// Whether an address, which may be any number, lies in a marked slab.
@@ -385,7 +400,9 @@ impl DerefMut for Locked<'_> {
 
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
-        let Usage { active, reclaimable, dirty } = self.arena.usage;
-        self.shared.usage.iter().zip([active, reclaimable, dirty]).for_each(|(figure, bytes)| figure.store(bytes, Relaxed));
+        let Usage { active, reclaimable, dirty, sparse } = self.arena.usage;
+        for (figure, bytes) in self.shared.usage.iter().zip([active, reclaimable, dirty, sparse]) {
+            figure.store(bytes, Relaxed);
+        }
     }
 }

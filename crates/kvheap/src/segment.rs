@@ -17,6 +17,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(crate) const SEGMENT_BYTES: usize = if cfg!(miri) { 1 << 20 } else { 8 << 20 };
 const SLABS_MAX: usize = SEGMENT_BYTES / SLAB_BYTES[0];
 const HEADER_BYTES: usize = 8 << 10;
+/// A slab with fewer bytes in its gaps is not worth replacing.
+const SPARSE_BYTES_MIN: usize = 16 << 10;
 /// Linux maps nothing above 48 bits unless it is asked to.
 const ADDRESSES: usize = if cfg!(miri) { 1 << 34 } else { 1 << 48 };
 
@@ -203,7 +205,7 @@ impl Segment {
 /// A slab's record.
 pub(crate) struct Slab {
     start: Cell<usize>,
-    /// The free blocks among the first `carved`. The memory behind these has not been touched.
+    /// The free blocks among the first `carved`. The memory behind these has not been touched since the slab was empty.
     free: FreeList,
     carved: Cell<u16>,
     /// Blocks that are allocated, in a cache, or on their way back from another thread.
@@ -240,6 +242,16 @@ impl Slab {
     #[inline]
     pub(crate) fn used(&self) -> u32 {
         self.used.get().into()
+    }
+
+    /// The resident bytes that moving its blocks to a clean slab would free. 0 unless that is more than the move copies, and the
+    /// blocks are data: no others can move.
+    #[inline]
+    pub(crate) fn sparse_bytes(&self) -> usize {
+        let gaps = u32::from(self.carved.get()) - self.used();
+        let bytes = gaps as usize * self.class().bytes();
+        let is_sparse = (1..gaps).contains(&self.used()) && bytes >= SPARSE_BYTES_MIN && self.account() == Account::Data;
+        if is_sparse { bytes } else { 0 }
     }
 
     /// Moves up to `want` blocks to `out`, and returns their number.

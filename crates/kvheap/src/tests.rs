@@ -140,9 +140,9 @@ fn an_evacuation_frees_all_that_is_reclaimable_also_in_another_arena() {
     let sizes: &[usize] = if cfg!(miri) { &[32 << 10] } else { &[8, 64, 2048, 8192, 32 << 10] };
     for (class, mover) in sizes.iter().flat_map(|&bytes| [&first, &second].map(|mover| (Class::of_size(bytes).unwrap(), mover))) {
         let (mut blocks, slab) = (thinned(&HEAP, &first, class), class.slab_bytes());
-        assert_eq!(HEAP.usage(), Usage { active: 8 * slab, reclaimable: 6 * slab, dirty: 0 });
+        assert_eq!(HEAP.usage(), Usage { active: 8 * slab, reclaimable: 6 * slab, dirty: 0, sparse: 6 * slab });
         assert_eq!(evacuate(&HEAP, mover, &mut blocks), 0);
-        assert_eq!(HEAP.usage(), Usage { active: 2 * slab, reclaimable: 0, dirty: 6 * slab });
+        assert_eq!(HEAP.usage(), Usage { active: 2 * slab, reclaimable: 0, dirty: 6 * slab, sparse: 0 });
         blocks.into_iter().for_each(|block| block.free(&HEAP, mover));
         HEAP.flush(mover);
         assert_eq!([release(&HEAP, mover), release(&HEAP, mover)], [0, 8 * slab], "after a whole period without use");
@@ -157,7 +157,35 @@ fn slabs_whose_blocks_stay_are_used_again() {
     assert_eq!(evacuate(&HEAP, &cache, &mut []), 6 * class.slab_bytes());
     assert!(!blocks.iter().map(|block| block.0).chain([0, 8, usize::MAX]).any(|address| HEAP.is_marked(address)));
     blocks.extend((0..24).map(|_| Stamped::new(&HEAP, &cache, class)));
-    assert_eq!(HEAP.usage(), Usage { active: 8 * class.slab_bytes(), reclaimable: 0, dirty: 0 });
+    assert_eq!(HEAP.usage(), Usage { active: 8 * class.slab_bytes(), reclaimable: 0, dirty: 0, sparse: 0 });
+}
+
+#[test]
+fn under_pressure_a_class_gets_no_resident_slab() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let cache = disabled();
+    for (bytes, is_under_pressure, releases) in [(4096, true, 0), (8192, false, 0), (16 << 10, true, 1)] {
+        HEAP.set_pressure(is_under_pressure);
+        Stamped::new(&HEAP, &cache, Class::of_size(bytes).unwrap()).free(&HEAP, &cache);
+        assert_eq!(RELEASED.take().len(), releases, "{bytes} bytes");
+    }
+}
+
+#[test]
+fn under_pressure_a_last_slab_that_is_mostly_gaps_is_replaced_once() {
+    static HEAP: Heap<Mock> = Heap::new();
+    let cache = disabled();
+    let class = Class::of_size(4096).unwrap();
+    let mut blocks = Vec::from_iter((0..40).map(|_| Stamped::new(&HEAP, &cache, class)));
+    for block in blocks.drain(..30) {
+        block.free(&HEAP, &cache);
+    }
+    assert_eq!([HEAP.usage().reclaimable, evacuate(&HEAP, &cache, &mut [])], [0, 0]);
+    HEAP.set_pressure(true);
+    assert_eq!([HEAP.usage().reclaimable, evacuate(&HEAP, &cache, &mut [])], [30 * 4096, class.slab_bytes()]);
+    assert_eq!(evacuate(&HEAP, &cache, &mut blocks), 0);
+    assert_eq!(HEAP.usage(), Usage { active: class.slab_bytes(), reclaimable: 0, dirty: class.slab_bytes(), sparse: 0 });
+    assert_eq!(evacuate(&HEAP, &cache, &mut []), 0);
 }
 
 #[test]
@@ -190,6 +218,7 @@ fn threads_free_each_other_s_blocks_while_slabs_are_evacuated_and_released() {
                 (0, 0) => _ = evacuate(&HEAP, &cache, &mut blocks),
                 (1, 0) => _ = release(&HEAP, &cache),
                 (2, 0) => HEAP.release_all(),
+                (2, 1) => HEAP.set_pressure(!HEAP.is_under_pressure()),
                 _ => {}
             }
         }
