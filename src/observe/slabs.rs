@@ -114,7 +114,7 @@ fn is_simulated() -> bool {
 
 pub(crate) fn usage() -> Usage {
     /// Below the default of `active-defrag-ignore-bytes`, so that a simulation chooses by its configuration.
-    const SIMULATED: Usage = Usage { active: 2 << 20, reclaimable: 1 << 19, dirty: 0, sparse: 0 };
+    const SIMULATED: Usage = Usage { active: 2 << 20, reclaimable: 1 << 19, dirty: 0, gaps: 0 };
     if is_simulated() { SIMULATED } else { HEAP.usage() }
 }
 

@@ -7,9 +7,9 @@
 //!   └─────── dirty ◄───────┘           empty, but still resident
 //! ```
 //!
-//! The last slab of each class is partly empty, and with values of many sizes these slabs add up to tens of megabytes for each arena.
-//! Their empty parts cost nothing while they are untouched. So under *pressure* a class gets only clean slabs, and its last slab is
-//! evacuated to a clean one if most of the touched blocks are free.
+//! Each class has up to a slab of free blocks that no other class can use. With values of many sizes these add up to tens of megabytes
+//! for each arena, but they cost nothing while they are untouched. So under *pressure* a class gets only clean slabs. And if its *gaps*,
+//! the free blocks that have been in use, add up to a part of a slab, its sparsest slab is evacuated into them and into a clean one.
 //!
 //! Every step is O(1).
 
@@ -20,18 +20,20 @@ use crate::segment::{Segment, Slab, SlabList, System};
 
 /// Partial slabs are sorted into this many levels of fill.
 const LEVELS: usize = 8;
+/// Under pressure, a class's gaps are worth closing from this part of a slab on.
+const GAPS_PART: u32 = 4;
 
 /// Bytes of slabs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     /// Slabs with blocks in use.
     pub active: usize,
-    /// Those that would be empty if the blocks of each arena and class were moved together. Under pressure it is at least `sparse`.
+    /// Those that would be empty if the blocks of each arena and class were moved together. Under pressure it is at least `gaps`.
     pub reclaimable: usize,
     /// Empty slabs that are still resident.
     pub dirty: usize,
-    /// The gaps in the data's slabs that are mostly gaps.
-    pub sparse: usize,
+    /// The gaps that are worth closing under pressure.
+    pub gaps: usize,
 }
 
 pub(crate) struct Arena {
@@ -53,6 +55,8 @@ struct Bin {
     free_slabs: u32,
     free_blocks: u32,
     marked: u32,
+    /// The sum of [`Slab::gaps`] in the data's account, and otherwise 0: no other blocks can move.
+    gaps: u32,
 }
 
 /// The empty slabs of one tier.
@@ -83,7 +87,7 @@ impl Arena {
             pools: [const { Pool::new() }; _],
             marked: SlabList::new(),
             returned: FreeList::new(),
-            usage: Usage { active: 0, reclaimable: 0, dirty: 0, sparse: 0 },
+            usage: Usage { active: 0, reclaimable: 0, dirty: 0, gaps: 0 },
         }
     }
 
@@ -91,9 +95,9 @@ impl Arena {
     pub(crate) fn take(&mut self, account: Account, class: Class, want: u32, out: &FreeList) -> Option<u32> {
         let bin = &mut self.bins[account as usize][class.index()];
         let slab = bin.partial.iter().rev().find_map(SlabList::first)?;
-        self.usage.sparse -= slab.sparse_bytes();
+        let gaps = slab.gaps();
         let (before, taken) = (level(slab), slab.take(want, out));
-        self.usage.sparse += slab.sparse_bytes();
+        bin.count_gaps(slab, gaps, slab.gaps(), &mut self.usage);
         bin.relist(slab, before);
         if bin.free_blocks < taken {
             (bin.free_slabs, bin.free_blocks) = (bin.free_slabs - 1, bin.free_blocks + class.per_slab());
@@ -131,10 +135,9 @@ impl Arena {
         let segment = Segment::of(&block);
         let (slab, is_marked) = (segment.slab_of(&block), segment.is_marked(block.address()));
         let (class, before) = (slab.class(), level(slab));
-        self.usage.sparse -= slab.sparse_bytes();
         slab.give(block);
-        self.usage.sparse += slab.sparse_bytes();
         let bin = &mut self.bins[slab.account() as usize][class.index()];
+        bin.count_gaps(slab, slab.gaps() - 1, slab.gaps(), &mut self.usage);
         bin.free_blocks += 1;
         if bin.free_blocks == class.per_slab() {
             (bin.free_slabs, bin.free_blocks) = (bin.free_slabs + 1, 0);
@@ -156,6 +159,7 @@ impl Arena {
         let class = slab.class();
         let (bin, pool) = (&mut self.bins[slab.account() as usize][class.index()], &mut self.pools[class.tier()]);
         bin.partial[0].remove(slab);
+        bin.count_gaps(slab, slab.gaps(), 0, &mut self.usage);
         bin.free_slabs -= 1;
         pool.dirty.push(slab);
         pool.dirty_len += 1;
@@ -165,14 +169,14 @@ impl Arena {
     }
 
     /// Marks up to `most` of the sparsest slabs: in each class as many as the others have room for, and under pressure at least
-    /// a sparse one. Returns their bytes.
+    /// one if it has many gaps. Returns their bytes.
     pub(crate) fn mark(&mut self, mut most: usize, is_under_pressure: bool) -> usize {
         let mut bytes = 0;
         for bin in self.bins.as_flattened_mut() {
-            let has_sparse =
-                is_under_pressure && bin.partial.iter().find_map(SlabList::first).is_some_and(|slab| slab.sparse_bytes() > 0);
+            let sparsest = bin.partial.iter().find_map(SlabList::first);
+            let needs_one = is_under_pressure && sparsest.is_some_and(|slab| bin.has_many_gaps(slab.class()));
             while most > 0
-                && bin.marked < bin.free_slabs.max(has_sparse.into())
+                && bin.marked < bin.free_slabs.max(needs_one.into())
                 && let Some(slab) = bin.partial.iter_mut().find_map(SlabList::pop)
             {
                 slab.set_marked(true);
@@ -231,7 +235,24 @@ impl Arena {
 
 impl Bin {
     const fn new() -> Self {
-        Bin { partial: [const { SlabList::new() }; _], free_slabs: 0, free_blocks: 0, marked: 0 }
+        Bin { partial: [const { SlabList::new() }; _], free_slabs: 0, free_blocks: 0, marked: 0, gaps: 0 }
+    }
+
+    #[inline]
+    fn has_many_gaps(&self, class: Class) -> bool {
+        self.gaps >= class.per_slab() / GAPS_PART
+    }
+
+    /// Counts the change of a slab's gaps, also in `usage`.
+    #[inline]
+    fn count_gaps(&mut self, slab: &Slab, before: u32, after: u32, usage: &mut Usage) {
+        if slab.account() == Account::Data {
+            let class = slab.class();
+            let bytes = |bin: &Bin| if bin.has_many_gaps(class) { bin.gaps as usize * class.bytes() } else { 0 };
+            usage.gaps -= bytes(self);
+            self.gaps = self.gaps + after - before;
+            usage.gaps += bytes(self);
+        }
     }
 
     /// Moves a slab whose level was `before` to the list of its level.

@@ -220,9 +220,9 @@ impl<S: System> Heap<S> {
 
     /// The sum over all arenas. Takes no lock.
     pub fn usage(&self) -> Usage {
-        let [active, reclaimable, dirty, sparse]: [usize; _] =
+        let [active, reclaimable, dirty, gaps]: [usize; _] =
             [0, 1, 2, 3].map(|figure| self.used_arenas().iter().map(|arena| arena.usage[figure].load(Relaxed)).sum());
-        Usage { active, reclaimable: if self.is_under_pressure() { reclaimable.max(sparse) } else { reclaimable }, dirty, sparse }
+        Usage { active, reclaimable: if self.is_under_pressure() { reclaimable.max(gaps) } else { reclaimable }, dirty, gaps }
     }
 
     /// Under pressure the heap spends page faults and moves to keep the empty parts of its slabs from being resident.
@@ -400,8 +400,8 @@ impl DerefMut for Locked<'_> {
 
 impl Drop for Locked<'_> {
     fn drop(&mut self) {
-        let Usage { active, reclaimable, dirty, sparse } = self.arena.usage;
-        for (figure, bytes) in self.shared.usage.iter().zip([active, reclaimable, dirty, sparse]) {
+        let Usage { active, reclaimable, dirty, gaps } = self.arena.usage;
+        for (figure, bytes) in self.shared.usage.iter().zip([active, reclaimable, dirty, gaps]) {
             figure.store(bytes, Relaxed);
         }
     }

@@ -17,8 +17,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(crate) const SEGMENT_BYTES: usize = if cfg!(miri) { 1 << 20 } else { 8 << 20 };
 const SLABS_MAX: usize = SEGMENT_BYTES / SLAB_BYTES[0];
 const HEADER_BYTES: usize = 8 << 10;
-/// A slab with fewer bytes in its gaps is not worth replacing.
-const SPARSE_BYTES_MIN: usize = 16 << 10;
 /// Linux maps nothing above 48 bits unless it is asked to.
 const ADDRESSES: usize = if cfg!(miri) { 1 << 34 } else { 1 << 48 };
 
@@ -244,14 +242,10 @@ impl Slab {
         self.used.get().into()
     }
 
-    /// The resident bytes that moving its blocks to a clean slab would free. 0 unless that is more than the move copies, and the
-    /// blocks are data: no others can move.
+    /// Its free blocks that have been in use.
     #[inline]
-    pub(crate) fn sparse_bytes(&self) -> usize {
-        let gaps = u32::from(self.carved.get()) - self.used();
-        let bytes = gaps as usize * self.class().bytes();
-        let is_sparse = (1..gaps).contains(&self.used()) && bytes >= SPARSE_BYTES_MIN && self.account() == Account::Data;
-        if is_sparse { bytes } else { 0 }
+    pub(crate) fn gaps(&self) -> u32 {
+        (self.carved.get() - self.used.get()).into()
     }
 
     /// Moves up to `want` blocks to `out`, and returns their number.

@@ -140,9 +140,9 @@ fn an_evacuation_frees_all_that_is_reclaimable_also_in_another_arena() {
     let sizes: &[usize] = if cfg!(miri) { &[32 << 10] } else { &[8, 64, 2048, 8192, 32 << 10] };
     for (class, mover) in sizes.iter().flat_map(|&bytes| [&first, &second].map(|mover| (Class::of_size(bytes).unwrap(), mover))) {
         let (mut blocks, slab) = (thinned(&HEAP, &first, class), class.slab_bytes());
-        assert_eq!(HEAP.usage(), Usage { active: 8 * slab, reclaimable: 6 * slab, dirty: 0, sparse: 6 * slab });
+        assert_eq!(HEAP.usage(), Usage { active: 8 * slab, reclaimable: 6 * slab, dirty: 0, gaps: 6 * slab });
         assert_eq!(evacuate(&HEAP, mover, &mut blocks), 0);
-        assert_eq!(HEAP.usage(), Usage { active: 2 * slab, reclaimable: 0, dirty: 6 * slab, sparse: 0 });
+        assert_eq!(HEAP.usage(), Usage { active: 2 * slab, reclaimable: 0, dirty: 6 * slab, gaps: 0 });
         blocks.into_iter().for_each(|block| block.free(&HEAP, mover));
         HEAP.flush(mover);
         assert_eq!([release(&HEAP, mover), release(&HEAP, mover)], [0, 8 * slab], "after a whole period without use");
@@ -157,7 +157,7 @@ fn slabs_whose_blocks_stay_are_used_again() {
     assert_eq!(evacuate(&HEAP, &cache, &mut []), 6 * class.slab_bytes());
     assert!(!blocks.iter().map(|block| block.0).chain([0, 8, usize::MAX]).any(|address| HEAP.is_marked(address)));
     blocks.extend((0..24).map(|_| Stamped::new(&HEAP, &cache, class)));
-    assert_eq!(HEAP.usage(), Usage { active: 8 * class.slab_bytes(), reclaimable: 0, dirty: 0, sparse: 0 });
+    assert_eq!(HEAP.usage(), Usage { active: 8 * class.slab_bytes(), reclaimable: 0, dirty: 0, gaps: 0 });
 }
 
 #[test]
@@ -172,19 +172,22 @@ fn under_pressure_a_class_gets_no_resident_slab() {
 }
 
 #[test]
-fn under_pressure_a_last_slab_that_is_mostly_gaps_is_replaced_once() {
+fn under_pressure_the_gaps_of_a_last_slab_are_closed_once() {
     static HEAP: Heap<Mock> = Heap::new();
     let cache = disabled();
     let class = Class::of_size(4096).unwrap();
     let mut blocks = Vec::from_iter((0..40).map(|_| Stamped::new(&HEAP, &cache, class)));
-    for block in blocks.drain(..30) {
+    HEAP.set_pressure(true);
+    for block in blocks.drain(..16) {
+        assert_eq!([HEAP.usage().reclaimable, evacuate(&HEAP, &cache, &mut [])], [0, 0], "less than a quarter of a slab");
         block.free(&HEAP, &cache);
     }
+    HEAP.set_pressure(false);
     assert_eq!([HEAP.usage().reclaimable, evacuate(&HEAP, &cache, &mut [])], [0, 0]);
     HEAP.set_pressure(true);
-    assert_eq!([HEAP.usage().reclaimable, evacuate(&HEAP, &cache, &mut [])], [30 * 4096, class.slab_bytes()]);
+    assert_eq!([HEAP.usage().reclaimable, evacuate(&HEAP, &cache, &mut [])], [16 * 4096, class.slab_bytes()]);
     assert_eq!(evacuate(&HEAP, &cache, &mut blocks), 0);
-    assert_eq!(HEAP.usage(), Usage { active: class.slab_bytes(), reclaimable: 0, dirty: class.slab_bytes(), sparse: 0 });
+    assert_eq!(HEAP.usage(), Usage { active: class.slab_bytes(), reclaimable: 0, dirty: class.slab_bytes(), gaps: 0 });
     assert_eq!(evacuate(&HEAP, &cache, &mut []), 0);
 }
 
