@@ -1,6 +1,7 @@
 //! A node gives memory back, and compresses cold values, and nobody sees a difference in the data.
 
 use crate::harness::following::{ONE, TWO, check_same};
+use crate::harness::layout::SPLIT;
 use crate::harness::{Client, Program, Random, Server, Value, data, free_port, http, ok, wait_for_bgsave, wait_until, words};
 
 const MB: i64 = 1 << 20;
@@ -167,6 +168,23 @@ fn large_blocks_that_come_and_go_leave_nothing_behind() {
     let [before, _] = anonymous_and_huge(&server);
     churn(2000);
     wait_until("the memory is back", || anonymous_and_huge(&server)[0] < before + 4 * MB);
+}
+
+/// Regression: each size kept up to a slab of free blocks resident on each core, and the kernel killed the node in its container.
+#[test]
+fn a_full_cache_of_many_sizes_keeps_few_free_blocks_resident() {
+    const CACHE: i64 = 96 * MB;
+    let limit = ["--maxmemory", &CACHE.to_string(), "--maxmemory-policy", "allkeys-lru", "--compress-when-full", "no"];
+    let server = Server::kvcore(6, &[&limit[..], &SPLIT].concat());
+    let mut client = server.client();
+    let mut random = Random::new(1);
+    let [empty, _] = anonymous_and_huge(&server);
+    for (longest, bytes) in [(8000, CACHE), (60_000, CACHE / 2), (1000, CACHE / 4)] {
+        let lines = (0..2 * bytes as usize / longest)
+            .map(|number| format!("SET key:{longest}:{number} {}", "x".repeat(1 + random.below(longest))));
+        send(&mut client, lines);
+        wait_until(&format!("values of up to {longest} bytes fit"), || anonymous_and_huge(&server)[0] < empty + CACHE * 8 / 7);
+    }
 }
 
 #[test]
