@@ -376,9 +376,7 @@ fn peak(server: &Server) -> u64 {
 }
 
 fn resident(server: &Server, field: &str) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id())).expect("a running process");
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("the kernel says so");
-    line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
+    server.status_bytes(field) as u64 >> 20
 }
 
 /// For 1000 replies of 1 MiB.

@@ -3,9 +3,7 @@
 use crate::harness::{Server, ok};
 
 fn peak_resident_mb(server: &Server) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
+    server.status_bytes("VmHWM") as u64 >> 20
 }
 
 #[test]

@@ -13,9 +13,7 @@ const ELEMENT_BYTES: usize = 4000;
 const OPTIONS: [&str; 4] = ["--maxmemory", "40mb", "--rdbcompression", "no"];
 
 fn peak_bytes(server: &Server) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id())).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmHWM")).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() << 10
+    server.status_bytes("VmHWM") as usize
 }
 
 #[track_caller]

@@ -281,6 +281,13 @@ impl Server {
         self.child.id()
     }
 
+    /// A figure of memory in the kernel's status of the process, such as `VmHWM`.
+    pub(crate) fn status_bytes(&self, field: &str) -> i64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process_id())).expect("a running process");
+        let line = status.lines().find(|line| line.starts_with(field)).expect("the kernel has the field");
+        line.split_whitespace().nth(1).and_then(|kilobytes| kilobytes.parse::<i64>().ok()).expect("a number") << 10
+    }
+
     /// Sends the process a signal: `TERM`, `INT` … After `STOP` waits until all of its threads stand still.
     pub(crate) fn signal(&self, name: &str) {
         let status = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();

@@ -55,12 +55,6 @@ fn check_untouched(server: &Server) {
     assert_eq!(server.info_number("evicted_keys"), 0, "{:?}", server.program);
 }
 
-fn status_bytes(server: &Server, field: &str) -> i64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.process_id())).unwrap();
-    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
-    line.split_whitespace().nth(1).unwrap().parse::<i64>().unwrap() << 10
-}
-
 #[test]
 fn the_accounts_add_up_wherever_they_are_shown() {
     let port = free_port();
@@ -273,11 +267,11 @@ fn a_full_cache_lends_up_to_half_of_its_room_and_gets_it_back() {
             let data_line = || clusters::field(&server.client().run("INFO memory").text(), "kvcore_memory_data").to_owned();
             let whole_budget = format!("budget={}", CACHE_BYTES - server.info_number("used_memory_startup"));
             let full_keys = keys();
-            let full_bytes = status_bytes(&server, "VmHWM");
+            let full_bytes = server.status_bytes("VmHWM");
             assert!(work(&server, count), "{name} on {program:?}");
             assert!(!work(&server, 8000), "{name} on {program:?}");
             assert!(keys() > full_keys * 45 / 100, "{name} on {program:?}: {} of {full_keys}", keys());
-            let growth = status_bytes(&server, "VmHWM") - full_bytes;
+            let growth = server.status_bytes("VmHWM") - full_bytes;
             assert!(growth < CACHE_BYTES / 3, "{name} on {program:?}: {growth} bytes");
             wait_until("the loan ends", || data_line().ends_with(&whole_budget));
             repeat(&mut server.client(), 40_000, "SET later:# @", 1000);
@@ -348,12 +342,12 @@ fn unread_pipelines_stay_near_the_budget_on_either_core() {
         let server = cache(TWO, &["--appendonly", appendonly]);
         repeat(&mut server.client(), 100, &format!("RPUSH {key} @"), 10_000);
         leave_room(&server, MB / 4);
-        let before = status_bytes(&server, "VmHWM");
+        let before = server.status_bytes("VmHWM");
         let pipeline = [encode(&words(first)), encode(&["LRANGE", key, "0", "-1"]).repeat(20)].concat();
         let mut others: Vec<_> = (0..50).map(|_| server.client()).collect();
         others.iter_mut().for_each(|other| other.send_raw(&pipeline));
         wait_until("most are dropped", || server.info_number("evicted_clients") > 35);
-        let growth = status_bytes(&server, "VmHWM") - before;
+        let growth = server.status_bytes("VmHWM") - before;
         assert!(growth < 5 * HEADROOM, "appendonly {appendonly}, {first}, {key}: {growth} bytes");
         check_untouched(&server);
     }
@@ -446,20 +440,20 @@ fn blocks_that_another_thread_frees_leave_the_resident_memory() {
     let mut client = server.client();
     repeat(&mut client, 1, "SET long @", 2_000_000);
     let payload = client.run("DUMP long").bytes().to_vec();
-    let before = status_bytes(&server, "RssAnon");
+    let before = server.status_bytes("RssAnon");
     for key in (0..30).map(|number| format!("long:{number}")) {
         assert_eq!(client.command(&[b"RESTORE", key.as_bytes(), b"0", &payload]), Value::ok());
     }
     repeat(&mut client, 30, "DEL long:#", 0);
-    wait_until("they are returned", || status_bytes(&server, "RssAnon") < before + 5 * MB);
+    wait_until("they are returned", || server.status_bytes("RssAnon") < before + 5 * MB);
 }
 
 /// `ulimit -v` limits the first figure, and strict overcommit the second.
 #[test]
 fn a_small_node_maps_little() {
     let server = cache(TWO, &[]);
-    assert!(status_bytes(&server, "VmSize") < 2000 * MB);
-    assert!(status_bytes(&server, "VmData") < 400 * MB);
+    assert!(server.status_bytes("VmSize") < 2000 * MB);
+    assert!(server.status_bytes("VmData") < 400 * MB);
 }
 
 #[test]

@@ -253,6 +253,23 @@ fn a_node_compresses_before_it_evicts_or_refuses() {
     }
 }
 
+/// Regression: each training took 10 MB that were in no account, which a small container does not have.
+#[test]
+fn training_a_dictionary_takes_little_memory() {
+    let server = Server::kvcore(1, &[]);
+    store_pages(&server, "SET page:# @", 2000);
+    let before = peak_beyond_files(&server);
+    ok(&mut server.client(), "CONFIG SET compress-idle-ms 1");
+    wait_until("they are compressed", || server.info_number("kvcore_compressions") >= 2000);
+    let growth = peak_beyond_files(&server) - before;
+    assert!(growth < 4 * MB, "{growth} bytes");
+}
+
+/// The most resident bytes so far, less the program's pages that are resident now.
+fn peak_beyond_files(server: &Server) -> i64 {
+    server.status_bytes("VmHWM") - server.status_bytes("RssFile")
+}
+
 #[test]
 fn short_values_are_compressed_only_instead_of_refusing_writes() {
     for (policy, compresses) in [("allkeys-lru", false), ("noeviction", true)] {

@@ -82,6 +82,7 @@ const UNSAFE_FILES: &[&str] = &[
     "shards/src/value/sorted_set/tree.rs",
     "shards/src/value/thin.rs",
     "src/commands/info/node.rs",
+    "src/core/compaction/zstd.rs",
     "src/coroutines/mod.rs",
     "src/observe/allocator.rs",
     "src/observe/clock.rs",

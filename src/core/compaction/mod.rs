@@ -32,7 +32,7 @@ pub(crate) fn plain_room_for_loads(config: &Config) -> u64 {
 
 /// How a load trains dictionaries; `None` if compression is off.
 pub(crate) fn training_for_loads(config: &Config) -> Option<Train> {
-    /// A training takes several megabytes, so cores take turns.
+    /// A training takes about a megabyte, so cores take turns.
     static TRAINING: Mutex<()> = Mutex::new(());
     (config.compress_idle_ms > 0 || shortage::applies(config)).then_some(|sample| {
         let _turn = wait::lock(&TRAINING);

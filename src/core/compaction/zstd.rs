@@ -3,26 +3,57 @@
 use kvshard::keyspace::dictionaries::{Codec, Sample};
 use kvshard::value::compressed::{Compressor, Decompressor};
 use std::cell::RefCell;
+use zstd_safe::zstd_sys::{ZDICT_fastCover_params_t, ZDICT_isError, ZDICT_params_t, ZDICT_trainFromBuffer_fastCover};
 use zstd_safe::{CCtx, CParameter, DCtx, DDict};
 
 /// A dictionary has at most this part of its sample's size.
 const SAMPLE_PER_DICTIONARY: usize = 16;
 const LEVEL: i32 = 3;
 
-/// Takes up to a tenth of a second. A sample that is too small or too uniform for a dictionary gives plain Zstandard.
+/// Segments of 256 bytes are chosen by their strings of 8 bytes, which are counted in 2^17 cells. The library's simple call has 2^20
+/// cells and tries five lengths: for the same gain it takes five times as long, and 10 MB that are in no account instead of 1.
+const TRAINING: ZDICT_fastCover_params_t = ZDICT_fastCover_params_t {
+    k: 256,
+    d: 8,
+    f: 17,
+    steps: 0,
+    nbThreads: 0,
+    splitPoint: 1.0,
+    accel: 1,
+    shrinkDict: 0,
+    shrinkDictMaxRegression: 0,
+    zParams: ZDICT_params_t { compressionLevel: LEVEL, notificationLevel: 0, dictID: 0 },
+};
+
+/// Takes up to 20 ms. A sample that is too small or too uniform for a dictionary gives plain Zstandard.
 pub(crate) fn train(sample: &Sample) -> Codec {
-    let mut dictionary = vec![0; sample.bytes.len() / SAMPLE_PER_DICTIONARY];
-    let len = zstd_safe::train_from_buffer(&mut dictionary[..], &sample.bytes, &sample.lengths).unwrap_or(0);
+    let dictionary = dictionary_for(sample);
     let mut context = CCtx::create();
     // A value knows its dictionary and its length.
     for parameter in [CParameter::CompressionLevel(LEVEL), CParameter::DictIdFlag(false), CParameter::ContentSizeFlag(false)] {
         context.set_parameter(parameter).expect("the parameters are within their bounds");
     }
-    context.load_dictionary(&dictionary[..len]).expect("a new context takes a dictionary");
+    context.load_dictionary(&dictionary).expect("a new context takes a dictionary");
     let mut compressor = ZstdCompressor(context);
     // The first frame indexes the dictionary, which is no work for a core.
     compressor.compress(&[0; 64], &mut [0; 64]);
-    (Box::new(compressor), Box::new(ZstdDecompressor(DDict::create(&dictionary[..len]))))
+    (Box::new(compressor), Box::new(ZstdDecompressor(DDict::create(&dictionary))))
+}
+
+/// Empty if the training fails.
+fn dictionary_for(Sample { bytes, lengths }: &Sample) -> Vec<u8> {
+    assert_eq!(lengths.iter().sum::<usize>(), bytes.len());
+    let count = u32::try_from(lengths.len()).expect("a sample is short");
+    let capacity = bytes.len() / SAMPLE_PER_DICTIONARY;
+    let mut dictionary = vec![0u8; capacity];
+    let start = dictionary.as_mut_ptr().cast();
+    // SAFETY: the dictionary has `capacity` bytes, and the `count` lengths add up to the sample's bytes. The call keeps no pointer.
+    let len = unsafe {
+        let result = ZDICT_trainFromBuffer_fastCover(start, capacity, bytes.as_ptr().cast(), lengths.as_ptr(), count, TRAINING);
+        if ZDICT_isError(result) == 0 { result } else { 0 }
+    };
+    dictionary.truncate(len);
+    dictionary
 }
 
 struct ZstdCompressor(CCtx<'static>);
