@@ -91,12 +91,12 @@ impl Journal {
         }
     }
 
-    /// Makes the node's writes wait while this core's log is overdue, or beyond its part of the budget. A failing disk refuses
-    /// them instead.
+    /// Makes the node's writes wait while this core's log is overdue, or piles up beyond the budget. A failing disk refuses them
+    /// instead. The account is several times the waiting bytes: buffers grow by doubling, and others are being written.
     pub(super) fn watch_log(&mut self, view: &CoreView) {
-        let most = || (budget::share(Account::Log) as usize / view.node().cores).max(WAITING_LOG_MIN);
-        let is_full =
-            self.log.is_pending() && !self.log.is_failing() && (self.log.waiting_bytes() > most() || self.log.is_overdue());
+        let is_beyond_budget =
+            || self.log.waiting_bytes() > WAITING_LOG_MIN && Account::Log.bytes() > budget::share(Account::Log);
+        let is_full = self.log.is_pending() && !self.log.is_failing() && (is_beyond_budget() || self.log.is_overdue());
         match (std::mem::replace(&mut self.is_log_full, is_full), is_full) {
             (false, true) => view.node().full_logs.add(1),
             (true, false) => view.node().full_logs.remove(1),
