@@ -335,3 +335,24 @@ fn writers_of_all_cores_wait_while_a_sync_holds_up_one_log() {
     std::fs::remove_file(dir.path().join("slow")).expect("it exists");
     assert_eq!(writers.map(|mut writer| writer.reply()), [Value::ok(), Value::ok()]);
 }
+
+/// The last doubling of its buffer may take the log beyond the budget.
+#[test]
+fn a_log_that_a_sync_holds_up_stays_near_its_budget() {
+    const BUDGET: i64 = 10 << 20;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mock = mock_slow_disk(dir.path());
+    let options = ["--appendonly", "yes", "--io-backend", "epoll", "--maxmemory", "1gb", "--maxmemory-headroom", "80mb"];
+    let server = Server::with_environment(crate::harness::Program::Kvcore { cores: 1 }, &options, &[("LD_PRELOAD", &mock)]);
+    std::fs::write(dir.path().join("slow"), "").expect("a file");
+    let mut writer = server.client();
+    let mut waits_with = |value: &str| {
+        writer.send(&["SET", "key", value]);
+        writer.message_within(Duration::from_secs(1)).is_none()
+    };
+    wait_until("a sync holds up a write", || !waits_with("short") && server.info_number("aof_buffer_length") > 0);
+    let value = "v".repeat(7000);
+    assert!((0..10_000).any(|_| waits_with(&value)));
+    let bytes = server.info_number("mem_aof_buffer");
+    assert!(bytes < 2 * BUDGET, "{bytes}");
+}
