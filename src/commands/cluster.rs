@@ -4,9 +4,9 @@
 //! counts, which only the cores know.
 
 use super::help::{container, write_help, wrong_form};
-use super::slot_moves;
+use super::{slot_migrations, slot_moves};
 use crate::core::Core;
-use crate::core::audit::scope::{ROUTINE, ROUTINE_IF_READING};
+use crate::core::audit::scope::ROUTINE;
 use crate::core::client::Special;
 use crate::core::command::{Action, Call, Gather, NodeCommand, NodeHandler};
 use crate::exchange::ConnectionId;
@@ -14,7 +14,7 @@ use crate::exchange::peers::{ClusterQuestion, Question};
 use crate::peers::transport::ip_of;
 use kvcluster::Cluster;
 use kvcluster::node::NodeId;
-use kvcluster::requests::{ClusterHandler, Known, ranges_named, slot};
+use kvcluster::requests::{ClusterHandler, Known, slot};
 use kvcluster::slot_map::Closed;
 use kvshard::command::{AclCategory, Arg, ArgFlags, ArgKind, Command, Revision};
 use kvshard::keyspace::slot::SlotId;
@@ -31,7 +31,7 @@ pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &ADDSLOTS,
     &ADDSLOTSRANGE,
     &BUMPEPOCH,
-    &CANCELSLOTMIGRATIONS,
+    &slot_migrations::CANCELSLOTMIGRATIONS,
     &COUNT_FAILURE_REPORTS,
     &COUNTKEYSINSLOT,
     &DELSLOTS,
@@ -40,14 +40,14 @@ pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &FLUSHSLOTS,
     &FORGET,
     &GETKEYSINSLOT,
-    &GETSLOTMIGRATIONS,
+    &slot_migrations::GETSLOTMIGRATIONS,
     &HELP,
     &INFO,
     &KEYSLOT,
     &LINKS,
     &MEET,
-    &MIGRATESLOTS,
-    &MIGRATION,
+    &slot_migrations::MIGRATESLOTS,
+    &slot_migrations::MIGRATION,
     &MYID,
     &MYSHARDID,
     &NODES,
@@ -61,7 +61,7 @@ pub(crate) static COMMANDS: &[&NodeCommand] = &[
     &SLAVES,
     &super::slot_stats::SLOT_STATS,
     &SLOTS,
-    &SYNCSLOTS,
+    &slot_migrations::SYNCSLOTS,
 ];
 
 const DISABLED: Error = Error::Text("ERR This instance has cluster support disabled");
@@ -142,7 +142,7 @@ static CLUSTER: NodeCommand = Command {
 
 /// Flags of read-only subcommands, and of those that change state.
 const SHOWING: Flags = Flags::STALE;
-const CHANGING: Flags = Flags::ADMIN.with(Flags::STALE).with(Flags::NO_ASYNC_LOADING);
+pub(super) const CHANGING: Flags = Flags::ADMIN.with(Flags::STALE).with(Flags::NO_ASYNC_LOADING);
 
 const fn subcommand(name: &'static str, arity: i16, flags: Flags, summary: &'static str, run: NodeHandler) -> NodeCommand {
     Command { spec: Spec { name, arity, flags, summary, ..SPEC }, run }
@@ -168,7 +168,7 @@ const ABOUT_NODE: Spec = Spec {
     ..SPEC
 };
 
-fn question(c: &mut Call<'_>, request: ClusterHandler) -> Result<ClusterQuestion, Error> {
+pub(super) fn question(c: &mut Call<'_>, request: ClusterHandler) -> Result<ClusterQuestion, Error> {
     of_cluster(c)?;
     let asked_core = c.connection().link.placement.is_direct().then_some(c.core.view.id());
     let (own_ip, reach) = (ip_of(c.connection().link.socket.local()), c.client().session.reach);
@@ -184,7 +184,7 @@ pub(super) fn tell(c: &mut Call<'_>, request: ClusterHandler) -> Result<Action, 
 
 /// Handles a command that is not a client's. From the primary's stream it goes to the state machine; in an append-only file it
 /// is out of date.
-fn tell_if_of_primary(c: &mut Call<'_>, request: ClusterHandler, r: &mut Reply<'_>) -> Result<Action, Error> {
+pub(super) fn tell_if_of_primary(c: &mut Call<'_>, request: ClusterHandler, r: &mut Reply<'_>) -> Result<Action, Error> {
     if c.client().id() == ClientId::PRIMARY && c.core.view.slots().is_some() {
         return tell(c, request);
     }
@@ -379,7 +379,7 @@ fn keys_in_slot(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
 
 // ---- changing ----
 
-const VARYING: &[&str] = &["nondeterministic_output"];
+pub(super) const VARYING: &[&str] = &["nondeterministic_output"];
 const NODE: &[Arg] = &[Arg::new("node-id", ArgKind::String)];
 const SLOT_ARGS: &[Arg] = &[Arg::new("slot", ArgKind::Integer).flags(ArgFlags::MULTIPLE)];
 const RANGE_ARGS: &[Arg] = &[Arg::new(
@@ -469,133 +469,7 @@ fn set_slot(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
     }))
 }
 
-// ---- slots that move as a whole, as in Valkey 9 ----
-
-static MIGRATESLOTS: NodeCommand = Command {
-    spec: Spec {
-        name: "cluster|migrateslots",
-        since: "9.0.0",
-        summary: "Moves slots to other nodes, which take each migration's over at one moment.",
-        complexity: "O(N) where N is the total number of slots and nodes",
-        arity: -4,
-        flags: CHANGING,
-        args: &[Arg::new(
-            "migration-group",
-            ArgKind::Block(&[
-                Arg::new("slotsrange", ArgKind::PureToken).token("SLOTSRANGE"),
-                Arg::new(
-                    "slot-range",
-                    ArgKind::Block(&[Arg::new("start-slot", ArgKind::Integer), Arg::new("end-slot", ArgKind::Integer)]),
-                )
-                .flags(ArgFlags::MULTIPLE),
-                Arg::new("node-id", ArgKind::String).qualified("node").token("NODE"),
-            ]),
-        )
-        .flags(ArgFlags::MULTIPLE)],
-        databases: kvshard::command::Databases::All,
-        ..SPEC
-    },
-    run: |c, _| tell(c, Cluster::migrate_slots),
-};
-
-/// `ID <name>` or `ALL`.
-const TASK: &[Arg] = &[Arg::new("task-id", ArgKind::String).token("ID"), Arg::new("all", ArgKind::PureToken).token("ALL")];
-
-/// As in Redis 8.4.
-static MIGRATION: NodeCommand = Command {
-    spec: Spec {
-        name: "cluster|migration",
-        since: "8.4.0",
-        summary: "Moves slots to this node, which takes them over at one moment; shows and calls off such migrations.",
-        complexity: "O(N) where N is the total number of slots",
-        arity: -4,
-        flags: CHANGING,
-        args: &[Arg::new(
-            "subcommand",
-            ArgKind::OneOf(&[
-                Arg::new(
-                    "import",
-                    ArgKind::Block(&[Arg::new("start-slot", ArgKind::Integer), Arg::new("end-slot", ArgKind::Integer)]),
-                )
-                .token("IMPORT")
-                .flags(ArgFlags::MULTIPLE),
-                Arg::new("cancel", ArgKind::OneOf(TASK)).token("CANCEL"),
-                Arg::new("status", ArgKind::OneOf(TASK)).token("STATUS"),
-            ]),
-        )],
-        acl: ROUTINE_IF_READING,
-        ..SPEC
-    },
-    run: |c, _| tell(c, Cluster::migration),
-};
-
-static GETSLOTMIGRATIONS: NodeCommand = Command {
-    spec: Spec {
-        name: "cluster|getslotmigrations",
-        since: "9.0.0",
-        summary: "Shows the migrations of slots that are under way, and the last ones that have ended.",
-        complexity: "O(N) where N is the number of migrations",
-        arity: 2,
-        flags: CHANGING,
-        acl: ROUTINE,
-        ..SPEC
-    },
-    run: |c, _| tell(c, Cluster::slot_migrations),
-};
-
-static CANCELSLOTMIGRATIONS: NodeCommand = Command {
-    spec: Spec {
-        name: "cluster|cancelslotmigrations",
-        since: "9.0.0",
-        summary: "Has the slots stay that are on their way to other nodes.",
-        complexity: "O(N) where N is the number of migrations",
-        arity: 2,
-        flags: CHANGING,
-        databases: kvshard::command::Databases::All,
-        ..SPEC
-    },
-    run: |c, _| tell(c, Cluster::cancel_migrations),
-};
-
-static SYNCSLOTS: NodeCommand = Command {
-    spec: Spec {
-        name: "cluster|syncslots",
-        since: "9.0.0",
-        summary: "For other nodes: says how far slots are that come here.",
-        complexity: "O(N) where N is the number of slots",
-        arity: -2,
-        flags: CHANGING,
-        tips: VARYING,
-        acl: ROUTINE,
-        ..SPEC
-    },
-    run: sync_slots,
-};
-
-fn sync_slots(c: &mut Call<'_>, r: &mut Reply<'_>) -> Result<Action, Error> {
-    if c.client().session.is_loader {
-        return tell_if_of_primary(c, Cluster::note_sync_slots, r);
-    }
-    if c.args.is(2, "establish") || c.args.is(2, "conf") {
-        return Err(Error::Text("ERR kvcore takes whole slots only from kvcore. Move them key by key, with --cluster reshard"));
-    }
-    if c.args.len() < 5 {
-        return Err(Error::Syntax);
-    }
-    if !c.args.is(2, "begin") {
-        return tell(c, Cluster::sync_slots);
-    }
-    let mut question = question(c, Cluster::sync_slots)?;
-    let slots = ranges_named(c.args, 5)?;
-    // Later commands on this connection replay the other node's effects.
-    c.client().session.imports = true;
-    let count = move |core: &mut Core| core.store.count_in_slots(&core.view, slots.iter().copied());
-    let next = move |counts: Vec<usize>| {
-        question.known.count_in_slot = counts.iter().sum();
-        Gather::of_peers(Question::Cluster(question))
-    };
-    Ok(Action::Gather(Gather::all_then(count, next).awaiting_all_keys()))
-}
+// ---- nodes ----
 
 static MEET: NodeCommand = Command {
     spec: Spec {

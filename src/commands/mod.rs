@@ -84,6 +84,7 @@ pub(crate) mod script;
 pub(crate) mod search;
 pub(crate) mod sentinel;
 pub(crate) mod server;
+mod slot_migrations;
 mod slot_moves;
 pub(crate) mod slot_stats;
 pub(crate) mod slowlog;
