@@ -49,30 +49,39 @@ impl Workspace {
         };
         match &mut self.backing {
             Backing::Scratch(scratch) => _ = serve(scratch, locks),
-            Backing::All(AllShards { shards, filled, .. }) => {
-                let scratch = store.scratch_mut();
-                let mut ready = filled.clone();
-                while !ready.is_empty() {
-                    let (keys, mut crowded) = gather_waiters(shards, scratch, &ready);
-                    scratch::begin_among(shards, scratch, keeps_effects);
-                    scratch::gather(shards, scratch, &keys);
-                    for key in ready {
-                        scratch.waiters.put_ready(key);
-                    }
-                    let has_served = serve(scratch, &keys);
-                    scratch.waiters = Default::default();
-                    scratch::scatter(shards, scratch, &keys);
-                    crowded.retain(|(db, name)| has_served && elements(shards, *db, name) > 0);
-                    ready = crowded;
-                }
-                for key in filled.drain(..) {
-                    shards[scratch.hasher.shard_of(SlotId::of_key(&key.1))].waiters.put_ready(key);
-                }
-            }
+            Backing::All(all) => serve_among(all, store.scratch_mut(), keeps_effects, serve),
             Backing::Own | Backing::Taken(_) => {}
         }
         let nanos = (view.time.nanos() - began) / served.len().max(1) as u64;
         served.into_iter().map(|one| answer_of(view, counters, profiler, one, nanos)).collect()
+    }
+}
+
+/// Calls `serve` with the clients of the filled keys in the scratch shard, and again while it says that it has served some and
+/// elements are left for others.
+fn serve_among(
+    all: &mut AllShards,
+    scratch: &mut Shard,
+    keeps_effects: bool,
+    mut serve: impl FnMut(&mut Shard, &LockSet) -> bool,
+) {
+    let AllShards { shards, filled } = all;
+    let mut ready = filled.clone();
+    while !ready.is_empty() {
+        let (keys, mut crowded) = gather_waiters(shards, scratch, &ready);
+        scratch::begin_among(shards, scratch, keeps_effects);
+        scratch::gather(shards, scratch, &keys);
+        for key in ready {
+            scratch.waiters.put_ready(key);
+        }
+        let has_served = serve(scratch, &keys);
+        scratch.waiters = Default::default();
+        scratch::scatter(shards, scratch, &keys);
+        crowded.retain(|(db, name)| has_served && elements(shards, *db, name) > 0);
+        ready = crowded;
+    }
+    for key in filled.drain(..) {
+        shards[scratch.hasher.shard_of(SlotId::of_key(&key.1))].waiters.put_ready(key);
     }
 }
 
