@@ -13,10 +13,8 @@ use super::store::Store;
 use super::timing::Profiler;
 use super::view::CoreView;
 use crate::observe::{memory, slabs};
-use crate::wait;
 use kvconfig::Config;
 use kvshard::keyspace::dictionaries::Train;
-use std::sync::Mutex;
 use std::time::Duration;
 
 pub(crate) use shortage::can_make_room;
@@ -32,10 +30,7 @@ pub(crate) fn plain_room_for_loads(config: &Config) -> u64 {
 
 /// How a load trains dictionaries; `None` if compression is off.
 pub(crate) fn training_for_loads(config: &Config) -> Option<Train> {
-    /// A training takes about a megabyte, so cores take turns.
-    static TRAINING: Mutex<()> = Mutex::new(());
     (config.compress_idle_ms > 0 || shortage::applies(config)).then_some(|sample| {
-        let _turn = wait::lock(&TRAINING);
         memory::map_large_c_blocks();
         zstd::train(sample)
     })
