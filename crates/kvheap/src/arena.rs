@@ -32,7 +32,7 @@ pub struct Usage {
     pub reclaimable: usize,
     /// Empty slabs that are still resident.
     pub dirty: usize,
-    /// The gaps that are worth closing under pressure.
+    /// Free blocks of the data that have been in use, in the classes where they are worth closing under pressure.
     pub gaps: usize,
 }
 
@@ -55,7 +55,7 @@ struct Bin {
     free_slabs: u32,
     free_blocks: u32,
     marked: u32,
-    /// The sum of [`Slab::gaps`] in the data's account, and otherwise 0: no other blocks can move.
+    /// The sum of [`Slab::gaps`] in the data's account, and otherwise 0. Buffers cannot move, and long strings leave little resident.
     gaps: u32,
 }
 

@@ -30,6 +30,7 @@ const STEP: usize = 256;
 pub struct Heap<S> {
     /// Some slabs may be marked.
     is_evacuating: AtomicBool,
+    /// See [`Heap::set_pressure`].
     is_under_pressure: AtomicBool,
     threads: AtomicUsize,
     arenas: [SharedArena; ARENAS],
