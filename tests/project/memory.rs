@@ -3,6 +3,7 @@
 use crate::harness::following::{ONE, TWO, check_same};
 use crate::harness::layout::SPLIT;
 use crate::harness::{Client, Program, Random, Server, Value, data, free_port, http, ok, wait_for_bgsave, wait_until, words};
+use std::time::Duration;
 
 const MB: i64 = 1 << 20;
 
@@ -185,6 +186,29 @@ fn a_full_cache_of_many_sizes_keeps_few_free_blocks_resident() {
         send(&mut client, lines);
         wait_until(&format!("values of up to {longest} bytes fit"), || anonymous_and_huge(&server)[0] < empty + CACHE * 8 / 7);
     }
+}
+
+/// Fragmentation has taken the room of the accounts. The wait for a replica that does not read must end too.
+#[test]
+fn writers_wait_for_their_buffers_when_the_process_has_no_room() {
+    let server = Server::following(ONE, &["--maxmemory", "64mb", "--activedefrag", "no", "--compress-when-full", "no"]);
+    let replica = Server::following(ONE, &[]);
+    let mut client = server.client();
+    thin_out(&mut client, STRINGS);
+    thin_out(&mut client, ("SET other:# @", "DEL other:#", 1500));
+    let mut sets = (0..).map(|number| format!("SET page:{} {}", number % 7500, "x".repeat(7000 + number % 7 * 100)));
+    send(&mut client, sets.by_ref().take(7500));
+    replica.follow(server.port);
+    replica.linked();
+    replica.signal("STOP");
+    let mut has_waited = false;
+    while server.info_number("connected_slaves") > 0 {
+        client.send(&words(&sets.next().unwrap()));
+        let reply = client.message_within(Duration::from_millis(100));
+        has_waited |= reply.is_none();
+        assert_eq!(reply.unwrap_or_else(|| client.reply()), Value::ok());
+    }
+    assert!(has_waited && !server.log().contains("timedout"), "{}", server.log());
 }
 
 #[test]

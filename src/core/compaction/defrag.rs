@@ -120,7 +120,7 @@ impl Defragmenter {
     pub(crate) fn advance(&mut self, view: &mut CoreView, store: &mut Store, profiler: &mut Profiler, wake_all: impl Fn()) {
         let cycles = &view.node().defrag;
         if !view.node().is_embedded() {
-            cycles.waste.watch(view.steady(), view.config().maxmemory, cycles.effort.load(Relaxed) > 0);
+            cycles.waste.watch(view, cycles.effort.load(Relaxed) > 0);
         }
         let looked_ms = cycles.looked_ms.load(Relaxed);
         if view.steady() - looked_ms >= LOOK_MS && cycles.looked_ms.fetch_max(view.steady(), Relaxed) == looked_ms {

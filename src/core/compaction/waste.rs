@@ -2,10 +2,15 @@
 //!
 //! Beyond the budget the heap is [under pressure](slabs::set_pressure). If the process grows all the same, writers outrun
 //! defragmentation or the release of empty slabs, and wait for these a while.
+//!
+//! The process then has no room for all accounts to use their shares at once. So above a *ceiling* writers also wait for the
+//! buffers that they fill: those of the log, the mesh, a save and the stream.
 
+use crate::core::view::CoreView;
 use crate::observe::clock::{AtomicSteadyMs, SteadyMs};
 use crate::observe::{memory, slabs};
-use kvheap::budget;
+use kvheap::Account;
+use kvheap::budget::{self, Balances};
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -14,6 +19,8 @@ const LOOK_MS: i64 = 10;
 const CLOSE_LOOK_MS: i64 = 2;
 /// The longest that writers wait at a time.
 const HOLD_MS: i64 = 200;
+/// The waste that the ceiling allows for each core, and for the other threads together: stacks, receive buffers and last slabs.
+const CORE_BYTES: u64 = 4 << 20;
 
 /// The state of this budget that all cores share.
 #[derive(Default)]
@@ -40,16 +47,19 @@ impl Waste {
 
     /// Call this between slices of work. `is_defragmenting`: a cycle is under way.
     #[inline]
-    pub(crate) fn watch(&self, now_ms: SteadyMs, maxmemory: u64, is_defragmenting: bool) {
+    pub(crate) fn watch(&self, view: &CoreView, is_defragmenting: bool) {
+        let now_ms = view.steady();
         if now_ms - self.checked_ms.load(Relaxed) >= CLOSE_LOOK_MS {
             self.checked_ms.store(now_ms, Relaxed);
-            self.look(now_ms, maxmemory, is_defragmenting);
+            self.look(view, is_defragmenting);
         }
     }
 
     #[cold]
-    fn look(&self, now_ms: SteadyMs, maxmemory: u64, is_defragmenting: bool) {
+    fn look(&self, view: &CoreView, is_defragmenting: bool) {
         let Ok(mut last) = self.last.try_lock() else { return };
+        let now_ms = view.steady();
+        let maxmemory = view.config().maxmemory;
         if maxmemory == 0 || !budget::is_limited() {
             *last = Look::default();
             return slabs::set_pressure(false);
@@ -57,7 +67,8 @@ impl Waste {
         let allowed = budget::headroom() * 2 / 3;
         let usage = slabs::usage();
         let is_freeing = (usage.dirty + if is_defragmenting { usage.reclaimable } else { 0 }) as u64 > allowed / 4;
-        if !is_freeing && now_ms - last.at_ms < LOOK_MS {
+        let is_buffering = buffered(&memory::balances(), view.config().repl_backlog_size) > budget::headroom() / 2;
+        if !is_freeing && !is_buffering && now_ms - last.at_ms < LOOK_MS {
             return;
         }
         let resident = memory::anonymous().unwrap_or(0);
@@ -70,11 +81,19 @@ impl Waste {
             tolerated: if waste <= allowed || last.tolerated == 0 { resident } else { last.tolerated.min(resident) },
             counted,
         };
-        if waste <= allowed || !is_freeing {
+        let ceiling = counted.max(maxmemory) + budget::headroom() + allowed.max(CORE_BYTES * (view.node().cores as u64 + 1));
+        let is_worth_waiting = is_freeing || is_buffering && resident > ceiling;
+        if waste <= allowed || !is_worth_waiting {
             self.holds_until_ms.store(SteadyMs::default(), Relaxed);
         } else if has_writers && resident > last.tolerated + allowed / 8 {
             last.tolerated = resident;
             self.holds_until_ms.store(now_ms + HOLD_MS, Relaxed);
         }
     }
+}
+
+/// The bytes of the buffers that drain while writers wait. The backlog does not.
+fn buffered(balances: &Balances, backlog_bytes: u64) -> u64 {
+    let own: u64 = [Account::Log, Account::Mesh, Account::Saves].into_iter().map(|account| balances.of(account)).sum();
+    own + balances.of(Account::Replication).saturating_sub(backlog_bytes)
 }
