@@ -76,13 +76,23 @@ pub(super) fn allocate(account: Account, class: Class) -> *mut u8 {
 /// As for [`Heap::free`].
 #[inline]
 pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
-    if class.bytes() >= RELEASED_BYTES_MIN && is_under_pressure() {
+    // SAFETY: the block is not freed yet.
+    if class.bytes() >= RELEASED_BYTES_MIN
+        && is_under_pressure()
+        && !is_reused_soon(unsafe { kvheap::account_of(pointer) }, class)
+    {
         kvheap::split_huge_page::<Mappings>(pointer.addr());
         // SAFETY: the caller gives the block up, and nobody else has it yet. The heap is about to write its first word.
         unsafe { large_blocks::release_pages(pointer.add(size_of::<usize>()), class.bytes() - size_of::<usize>()) };
     }
     // SAFETY: the caller's promise.
     CACHE.with(|cache| unsafe { HEAP.free(cache, class, pointer) })
+}
+
+/// A buffer that the thread's cache takes is likely to be its next one: each reply grows through the same few classes. Values have
+/// too many classes to keep a few blocks of each resident.
+fn is_reused_soon(account: Account, class: Class) -> bool {
+    !matches!(account, Account::Data | Account::Shared) && CACHE.with(|cache| cache.has_room(account, class))
 }
 
 /// Under pressure the pages of a freed block go back to the system at once, so whoever frees it pays. See also [`Heap::set_pressure`].

@@ -94,6 +94,11 @@ impl Cache {
         }
     }
 
+    /// Whether the next block of this kind that the thread frees stays with it.
+    pub fn has_room(&self, account: Account, class: Class) -> bool {
+        self.bins[account as usize][class.index()].room.get() > 0
+    }
+
     fn capacity(&self, class: Class) -> u32 {
         if self.is_enabled.get() { (CACHED_BYTES / class.bytes()).clamp(CACHED_MIN, CACHED_MAX) as u32 } else { 0 }
     }
