@@ -196,13 +196,13 @@ fn writers_wait_for_their_buffers_when_the_process_has_no_room() {
     let mut client = server.client();
     thin_out(&mut client, STRINGS);
     thin_out(&mut client, ("SET other:# @", "DEL other:#", 1500));
-    let mut sets = (0..).map(|number| format!("SET page:{} {}", number % 7500, "x".repeat(7000 + number % 7 * 100)));
+    let mut sets = (0..).map(|number| format!("SET page:{} {}", number % 7500, "x".repeat(7000)));
     send(&mut client, sets.by_ref().take(7500));
     replica.follow(server.port);
     replica.linked();
     replica.signal("STOP");
     let mut has_waited = false;
-    while server.info_number("connected_slaves") > 0 {
+    while client.info("replication", "connected_slaves") == "1" {
         client.send(&words(&sets.next().unwrap()));
         let reply = client.message_within(Duration::from_millis(100));
         has_waited |= reply.is_none();

@@ -35,7 +35,7 @@ struct Look {
     at_ms: SteadyMs,
     /// The resident bytes when the waste was last within its budget or writers last waited, or the least since then.
     tolerated: u64,
-    /// The bytes of data. While this number stays the same, writers are not the cause of the process's growth.
+    /// The bytes of data. While this number stays the same, writers are not the cause of the waste's growth.
     counted: u64,
 }
 
@@ -75,17 +75,17 @@ impl Waste {
         let waste = resident.saturating_sub(memory::used().max(maxmemory));
         slabs::set_pressure(waste > allowed);
         let counted = memory::counted();
-        let has_writers = counted != last.counted;
+        let changes_data = counted != last.counted;
         *last = Look {
             at_ms: now_ms,
             tolerated: if waste <= allowed || last.tolerated == 0 { resident } else { last.tolerated.min(resident) },
             counted,
         };
         let ceiling = counted.max(maxmemory) + budget::headroom() + allowed.max(CORE_BYTES * (view.node().cores as u64 + 1));
-        let is_worth_waiting = is_freeing || is_buffering && resident > ceiling;
-        if waste <= allowed || !is_worth_waiting {
+        let lacks_room = is_buffering && resident > ceiling;
+        if waste <= allowed || !(is_freeing || lacks_room) {
             self.holds_until_ms.store(SteadyMs::default(), Relaxed);
-        } else if has_writers && resident > last.tolerated + allowed / 8 {
+        } else if (changes_data || lacks_room) && resident > last.tolerated + allowed / 8 {
             last.tolerated = resident;
             self.holds_until_ms.store(now_ms + HOLD_MS, Relaxed);
         }
