@@ -76,9 +76,9 @@ pub(super) fn allocate(account: Account, class: Class) -> *mut u8 {
 /// As for [`Heap::free`].
 #[inline]
 pub(super) unsafe fn free(class: Class, pointer: *mut u8) -> Account {
-    // SAFETY: the block is not freed yet.
     if class.bytes() >= RELEASED_BYTES_MIN
         && is_under_pressure()
+        // SAFETY: the block is not freed yet.
         && !is_reused_soon(unsafe { kvheap::account_of(pointer) }, class)
     {
         kvheap::split_huge_page::<Mappings>(pointer.addr());
