@@ -79,7 +79,7 @@ def with_pipelines(rates: Comparison) -> str:
     return (
         f"- **With pipelines, kvcore serves {rates.means()[0]:.2f} times as many requests a second**, on average (at worst {rates.worst[0]:.2f} times).\n"
         "  Each server had the append-only file (AOF) on, and a stand-in replica that discards what it receives.\n"
-        f"  On two cores kvcore is {abs(gain - 1) * 100:.0f} % {'slower' if gain < 1 else 'faster'} here than on one, "
+        f"  On two cores kvcore serves {gain:.2f} times as many here as on one, "
         f"and {merged} of the {len(rows)} workloads [run their commands on one core](docs/cores.md#merged-shards).\n"
     )
 
