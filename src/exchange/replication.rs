@@ -288,7 +288,7 @@ impl Replication {
             has_unclaimed_backlog: AtomicBool::new(false),
             pauses_writes: AtomicBool::new(false),
             started_empty: AtomicBool::new(false),
-            is_served: AtomicBool::new(false),
+            is_served: AtomicBool::new(config.cluster_enabled),
             written: AtomicU64::new(0),
             offset_and_backlog: Mutex::new((0, None)),
             facts: Mutex::new(Arc::new(facts)),

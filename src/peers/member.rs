@@ -168,6 +168,10 @@ impl Member {
         self.machine.new_map()
     }
 
+    pub(super) fn configure(&mut self, config: Arc<Config>) {
+        self.machine.configure(config);
+    }
+
     pub(super) fn set_wall_offset(&mut self, offset_ms: i64) {
         self.machine.set_wall_offset(offset_ms);
     }

@@ -140,9 +140,13 @@ impl<T: Transport> Peers<T> {
         mut new_id: impl FnMut() -> ReplId + Send + 'static,
         transport: T,
         disk: Box<dyn FileLayer + Send>,
-        cluster: Option<Member>,
+        mut cluster: Option<Member>,
     ) -> Peers<T> {
         let config = node.current_config();
+        // The member is made before the cores start, so a client may have changed the configuration since.
+        if let Some(member) = &mut cluster {
+            member.configure(config.clone());
+        }
         let mut first = Some(node.replication.facts().id);
         let ids = Box::new(move || first.take().unwrap_or_else(&mut new_id));
         let primary = Primary::new(replicas::directives(&config), ids, now);

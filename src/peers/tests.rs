@@ -13,6 +13,7 @@ use crossbeam_channel::Receiver;
 use kvconfig::Config;
 use kvconfig::Mode;
 use kvconfig::structures::PrimaryAddress;
+use kvconfig::values::Text;
 use kvmachine::Address;
 use kvreplication::encoded::Encoded;
 use kvreplication::primary::request::{About, SyncRequest};
@@ -184,4 +185,24 @@ fn a_follower_hands_the_stream_to_the_first_core() {
     assert_eq!(script.posted(connection.0), format!("REPLCONF ACK {end}"));
     script.peers.closed(1000, connection, "Connection reset by peer");
     assert_eq!(script.peers.transport.connections.len(), 1, "it connects again");
+}
+
+#[test]
+fn a_cluster_gets_a_configuration_that_has_changed_during_the_start() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let cluster_config_file = Text::new(folder.path().join("nodes.conf").into_os_string().into_encoded_bytes());
+    let at_start = Config { cluster_enabled: true, cluster_config_file, ..Config::default() };
+    let member = Member::configured(0, 1, &at_start, 1, None).expect("a new member");
+    let changed = Config { cluster_announce_hostname: Text::new("changed.example"), ..at_start };
+    let new_id = || ReplId::from_random([1; 20]);
+    let (replication, messages) = Replication::new(new_id(), &changed);
+    replication.configured(&changed);
+    assert!(matches!(messages.try_recv(), Ok(ToPeers::Configured)), "a change is announced before the first tick");
+
+    let (to_coordinator, _) = crossbeam_channel::unbounded();
+    let node = new_node(Mode::Cluster, changed, None, 1, commands::registry(Mode::Cluster), to_coordinator, replication);
+    let to_cores = ToCores::new(Vec::new(), Arc::new(|_| {}));
+    let peers = Peers::new(0, Arc::new(node), to_cores, new_id, Asked::default(), Box::new(Disk), Some(member));
+    let stored = peers.cluster.expect("the member").machine().stored();
+    assert!(stored.contains("changed.example"), "{stored}");
 }
