@@ -536,7 +536,7 @@ fn the_stream_before_a_new_data_set_is_forgotten() {
     });
     assert!(engine.apply_stretch(), "the first part is begun, the second one waits");
     engine.applier.forget(&mut engine.host.core, &mut engine.host.mesh, &mut engine.blocked);
-    assert!(!engine.apply_stream());
+    assert!(!engine.apply_stretch(), "the second part is gone");
 }
 
 /// A core with the key "a", above its memory limit.
