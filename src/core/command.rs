@@ -372,7 +372,7 @@ impl Gather {
         self
     }
 
-    /// Defers this core's part to the next turn, so that clients are served between slices of long work. Not inside EXEC.
+    /// Defers this core's part to the next turn, so that clients and the mailbox are served before it. Not inside EXEC.
     pub(crate) fn in_next_turn(mut self) -> Gather {
         self.own_part = OwnPart::NextTurn;
         self

@@ -311,7 +311,7 @@ fn a_query_by_label_takes_no_node_beyond_its_limit() {
     const SERIES: usize = 40_000;
     // The eager tier has taken all values before the limit is set, and can free nothing for the index.
     for (policy, tier) in [("noeviction", &[][..]), ("allkeys-lru", &[]), ("noeviction", EAGER_TIER)] {
-        let server = Server::kvcore(2, &[&["--maxmemory-policy", policy], tier].concat());
+        let server = Server::kvcore(2, &[&["--maxmemory-policy", policy, "--search-timeout", "0"], tier].concat());
         let mut client = server.client();
         let add =
             |n: usize| words(&format!("TS.ADD m{n} 1 1 LABELS group {} a {n} b {n} c {n} d {n} e {n} f {n} g {n}", n % 1000));

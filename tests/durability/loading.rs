@@ -318,6 +318,8 @@ fn a_directory_of_redis_is_the_same_in_kvcore() {
         let theirs = Server::redis(&[&DEBUG[..], &options].concat());
         let mut client = theirs.client();
         fill(&theirs);
+        // Otherwise redis-server puts off its writes while the disk is slow, and a copy would lack them.
+        assert_eq!(client.run("CONFIG SET appendfsync always"), Value::ok());
         assert_eq!(client.run("CONFIG SET auto-aof-rewrite-percentage 0"), Value::ok());
         assert!(!client.run("BGREWRITEAOF").is_error());
         wait_until("the rewrite ends", || {

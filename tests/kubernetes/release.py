@@ -54,6 +54,10 @@ class Watch:
     def follow(self):
         for line in self.node.open("GET", f"{OBJECTS}/pods?watch=true", timeout=None):
             event = json.loads(line)
+            if event["type"] == "ERROR":
+                print("The API server has ended the watch:", event["object"].get("message"))
+                time.sleep(1)
+                return self.follow()
             pod, name = event["object"], event["object"]["metadata"]["name"]
             with self.lock:
                 self.pods[name] = pod

@@ -3,6 +3,7 @@
 use super::{ADMIN, SPEC};
 use crate::commands::help;
 use crate::core::Core;
+use crate::core::client::Blocked;
 use crate::core::command::{Action, Call, Gather, NodeCommand};
 use crate::core::counters::Ending;
 use crate::exchange::ConnectionId;
@@ -53,9 +54,9 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
     let client = ClientId(id as u64);
     let job = move |core: &mut Core| {
         let Some(index) = core.connections.of_client(client) else { return false };
-        let Some(blocked) = core.connections[index].client.blocked.as_ref().filter(|blocked| blocked.claim()) else {
-            return false;
-        };
+        // A client whose key has been filled counts as served, although its command has yet to run again.
+        let may_end = |blocked: &&Blocked| !blocked.tries_again && blocked.claim();
+        let Some(blocked) = core.connections[index].client.blocked.as_deref().filter(may_end) else { return false };
         if !core.counters.counts_ended_waits {
             // In Redis 7.0, a blocked call that another client ends counts as failed, whatever its own client is told.
             core.counters.took(blocked.command.index, 0, Ending::Failed);
@@ -70,7 +71,8 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         reply.integer(i64::from(has_released));
         Ok(())
     };
-    Ok(Action::Gather(Gather::all(job, finish)))
+    // This core first reads its mailbox, which may tell of a filled key.
+    Ok(Action::Gather(Gather::all(job, finish).in_next_turn()))
 }
 
 pub(crate) static PAUSE: NodeCommand = Command {

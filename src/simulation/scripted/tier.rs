@@ -30,6 +30,21 @@ impl Simulation {
     fn resume_tier(&mut self) {
         self.world.borrow_mut().tier.delays = 0;
     }
+
+    /// Blocks a client in BLMOVE and fills its source, while the tier holds back its destination. Returns its socket and its id.
+    fn move_to_a_stalled_list(&mut self, timeout_s: u32) -> Result<(usize, String), String> {
+        self.begin_with_tier()?;
+        assert_eq!(self.reply_to("RPUSH b old")?, ":1");
+        let blocked = self.send_lines(&["CLIENT ID", &format!("BLMOVE a b LEFT RIGHT {timeout_s}")]);
+        let id = self.next_reply(blocked)?.replace(':', "");
+        let has_blocked = |reply: &[u8]| String::from_utf8_lossy(reply).contains("\nblocked_clients:1");
+        self.ask_until(&self.world.clone(), &["INFO clients".to_owned()], has_blocked)?;
+        self.stall_tier()?;
+        assert_eq!(self.reply_to("RPUSH a new")?, ":1");
+        self.wait_for_transfer()?;
+        self.pass_ms(20)?;
+        Ok((blocked, id))
+    }
 }
 
 /// Regression: SCRIPT KILL stopped a script that had not written yet, but waited for the value of its first write. When the value
@@ -62,23 +77,26 @@ fn a_killed_script_does_not_run_the_command_for_which_it_has_waited() {
 #[test]
 fn a_blocked_client_that_is_answered_during_a_read_is_not_served() {
     scripted(2, 0, 1, |simulation| {
-        simulation.begin_with_tier()?;
-        assert_eq!(simulation.reply_to("RPUSH b old")?, ":1");
-        let blocked = simulation.send_lines(&["CLIENT ID", "BLMOVE a b LEFT RIGHT 0"]);
-        let id = simulation.next_reply(blocked)?.replace(':', "");
-        let has_blocked = |reply: &[u8]| String::from_utf8_lossy(reply).contains("\nblocked_clients:1");
-        simulation.ask_until(&simulation.world.clone(), &["INFO clients".to_owned()], has_blocked)?;
-        simulation.stall_tier()?;
-        assert_eq!(simulation.reply_to("RPUSH a new")?, ":1");
-        simulation.wait_for_transfer()?;
-        simulation.pass_ms(20)?;
-        assert_eq!(simulation.reply_to(&format!("CLIENT UNBLOCK {id} ERROR"))?, ":1");
-        let reply = simulation.next_reply(blocked)?;
-        assert!(reply.starts_with("-UNBLOCKED"), "{reply}");
+        let (blocked, _) = simulation.move_to_a_stalled_list(3)?;
+        simulation.pass_ms(3000)?;
+        assert_eq!(simulation.next_reply(blocked)?, "*-1");
 
         simulation.resume_tier();
         assert_eq!(simulation.reply_to("LRANGE a 0 -1")?, "*1 $3 new");
         assert_eq!(simulation.reply_to("LRANGE b 0 -1")?, "*1 $3 old");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_client_whose_key_has_been_filled_cannot_be_unblocked() {
+    scripted(2, 0, 1, |simulation| {
+        let (blocked, id) = simulation.move_to_a_stalled_list(0)?;
+        assert_eq!(simulation.reply_to(&format!("CLIENT UNBLOCK {id} ERROR"))?, ":0");
+
+        simulation.resume_tier();
+        assert_eq!(simulation.next_reply(blocked)?, "$3 new");
+        assert_eq!(simulation.reply_to("LRANGE b 0 -1")?, "*2 $3 old $3 new");
         Ok(())
     });
 }
