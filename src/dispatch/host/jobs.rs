@@ -101,7 +101,8 @@ impl Host {
     /// Runs a job at once, and sends its result to `target`, if there is one.
     pub(crate) fn run_job(&mut self, target: Option<JobTarget>, job: &Job) {
         let core = &mut self.core;
-        let began = core.view.time.nanos();
+        core.view.time.begin_commands();
+        let began = core.view.time.last_stamp();
         core.store.note_locked_keys(self.queue.locks().has_keys());
         let result = job(core);
         core.refresh_conditions();
