@@ -88,6 +88,18 @@ fn the_expiry_cycle_spares_a_locked_key() {
     assert_eq!([b"a", b"b"].map(|key| shard.dbs()[0].contains(&shard.hasher.key(key))), [true, false]);
 }
 
+/// WATCH is such a job: it notes whether its keys have expired.
+#[test]
+fn a_job_does_not_go_by_the_time_of_its_turn() {
+    let (mut engine, _to_peers) = lone_engine();
+    engine.host.core.view.time.set_now(1000);
+    let job: crate::dispatch::mesh::message::Job = Arc::new(|core| {
+        assert!(core.view.now() > 1000);
+        Box::new(())
+    });
+    engine.host.run_job(None, &job);
+}
+
 #[test]
 fn nobody_is_served_from_a_locked_key() {
     let (mut engine, _to_peers) = lone_engine();
