@@ -71,8 +71,10 @@ fn unblock(c: &mut Call<'_>, _r: &mut Reply<'_>) -> Result<Action, Error> {
         reply.integer(i64::from(has_released));
         Ok(())
     };
-    // This core first reads its mailbox, which may tell of a filled key.
-    Ok(Action::Gather(Gather::all(job, finish).in_next_turn()))
+    // The news of a push that has been answered may need two more messages: a transaction returns the key to its shard, and the shard
+    // tells the blocked client's core. An empty round follows each of them. Waiting for the locks could mean waiting for the tier.
+    let after_round = |next: Gather| Gather { outlives_client: true, ..Gather::all_then(|_| (), |_| next).in_next_turn() };
+    Ok(Action::Gather(after_round(after_round(Gather::all(job, finish).in_next_turn()))))
 }
 
 pub(crate) static PAUSE: NodeCommand = Command {
