@@ -442,6 +442,8 @@ fn a_node_that_is_killed_on_a_full_disk_starts_there_again() {
         let disk = SmallDisk::new(folder.path(), 512);
         let filler = disk.path.join("filler");
         std::fs::write(&filler, vec![1; 256 << 10]).expect("space");
+        // In the tiered mode, the tier would take the room of the keys that are counted below.
+        std::os::unix::fs::symlink(folder.path(), disk.path.join("tier")).expect("a link");
         let mut server = Server::kvcore(cores, &[&options(&disk.path, "everysec")[..], &["--merge-shards", merges]].concat());
         let value = "x".repeat(3000);
         let mut keys = 0;
