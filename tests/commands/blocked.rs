@@ -1,5 +1,7 @@
 //! Blocked clients are served at the place of the write that frees them, as in Redis, wherever their keys are.
 
+use crate::harness::busy::key_of;
+use crate::harness::following::{REDIS, THREE};
 use crate::harness::{Random, Server, Value, seed, wait_until, words};
 
 const LISTS: usize = 5;
@@ -101,5 +103,32 @@ fn a_transaction_that_publishes_serves_its_workers_on_one_core() {
         let pipeline = Vec::from_iter((0..workers).map(|job| format!("MULTI;PUBLISH news new;LPUSH jobs {job};EXEC;DEL jobs")));
         let got = outcome(&server, &waits, &pipeline).split_off(5 * workers);
         assert_eq!(got, Vec::from_iter((0..workers).map(|job| Value::bulk(job.to_string()))));
+    }
+}
+
+/// Once a push has been answered, its element belongs to the blocked client, also if that client began to wait at the same moment.
+#[test]
+fn a_wait_cannot_be_ended_after_its_key_has_been_filled() {
+    for program in [THREE, REDIS] {
+        let server = Server::start(program, &[]);
+        let race = |thread: usize| {
+            let mut clients = [(); 4].map(|()| server.client());
+            for round in 0..600 {
+                clients.rotate_left(1);
+                let [waits, fills, ends, _] = &mut clients;
+                let id = waits.run("CLIENT ID").integer();
+                let from = key_of(round % 3, 3, &format!("from:{thread}:{round}:"));
+                let to = key_of(round / 3 % 3, 3, &format!("to:{thread}:{round}:"));
+                waits.send(&["BLMOVE", &from, &to, "LEFT", "LEFT", "0"]);
+                fills.pipeline(&["MULTI", &format!("RPUSH {from} element"), "PUBLISH news 1", "EXEC"].map(words));
+                assert_eq!(ends.run(&format!("CLIENT UNBLOCK {id}")).integer(), 0, "{program:?}, round {round}");
+                assert_eq!(waits.reply(), Value::bulk("element"));
+            }
+        };
+        std::thread::scope(|scope| {
+            for thread in 0..4 {
+                scope.spawn(move || race(thread));
+            }
+        });
     }
 }

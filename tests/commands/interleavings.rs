@@ -333,34 +333,6 @@ fn nobody_stays_blocked_when_the_role_changes() {
     }
 }
 
-/// Once a push has been answered, its element belongs to the blocked client, also if that client began to wait at the same moment.
-#[test]
-fn a_wait_cannot_be_ended_after_its_key_has_been_filled() {
-    for program in [THREE, REDIS] {
-        let options: &[&str] = if program == REDIS { &[] } else { &SPLIT };
-        let server = Server::start(program, options);
-        let race = |thread: usize| {
-            let mut clients = [(); 4].map(|()| server.client());
-            for round in 0..600 {
-                clients.rotate_left(1);
-                let [waits, fills, ends, _] = &mut clients;
-                let id = waits.run("CLIENT ID").integer();
-                let from = key_of(round % 3, 3, &format!("from:{thread}:{round}:"));
-                let to = key_of(round / 3 % 3, 3, &format!("to:{thread}:{round}:"));
-                waits.send(&["BLMOVE", &from, &to, "LEFT", "LEFT", "0"]);
-                fills.pipeline(&["MULTI", &format!("RPUSH {from} element"), "PUBLISH news 1", "EXEC"].map(words));
-                assert_eq!(ends.run(&format!("CLIENT UNBLOCK {id}")).integer(), 0, "{program:?}, round {round}");
-                assert_eq!(waits.reply(), Value::bulk("element"));
-            }
-        };
-        std::thread::scope(|scope| {
-            for thread in 0..4 {
-                scope.spawn(move || race(thread));
-            }
-        });
-    }
-}
-
 // ---- the order of effects at an operation's end ----
 
 /// Regression: a client that waits for keys on two cores was always served from the same core, whichever key was filled first.
